@@ -29,7 +29,7 @@ from qunfs import processes
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import text_of
 from qunfs.processes import tail_of
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "bench.attacked_client"
 NONE: Final = "none"

@@ -10,10 +10,10 @@ from random import Random
 from typing import Final
 
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.classify import Request, RequestRefused, setup
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.history import (
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.classify import Request, RequestRefused, setup
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import (
     ZERO_TIMESTAMP,
     Kind,
     LogicalTimestamp,
@@ -21,7 +21,7 @@ from qunfs.protocol.history import (
     ReplicaHistory,
     method,
 )
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.messages import (
     Adopt,
     Query,
     QueryItem,
@@ -31,10 +31,10 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import SESSION_BYTES, Credentials, Operation
-from qunfs.protocol.packing import pack
-from qunfs.protocol.quorum import QuorumSystem, mask_of, servers_of
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.model.operation import SESSION_BYTES, Credentials, Operation
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 BURST: Final = 5
 """Messages of a flood to each server in a round."""

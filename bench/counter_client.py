@@ -18,8 +18,8 @@ from qunfs import cluster, garbage_collection
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 PREPARING: Final = 16
 """Counters that are used for the first time at once."""
@@ -98,7 +98,7 @@ def _loop(core: QuClient, counter: int, task: Task) -> Callable[[], Awaitable[ob
 
 def forget(core: QuClient, obj: int) -> None:
     """Make a client what it would be had it never met an object."""
-    core._client._means.cache._objects.pop(obj, None)
+    core._client._context.cache._objects.pop(obj, None)
 
 
 def main() -> int:

@@ -10,7 +10,7 @@ from bench.measuring.runs import combined
 from bench.metered_service import WARM_UP, Bench, sound, step
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 PAGE_BYTES: Final = 4096
 OLD: Final = b"old-"

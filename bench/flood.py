@@ -23,9 +23,9 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.messages import QueryItem, pack_query
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.messages import QueryItem, pack_query
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 UNDER_WAY: Final = {"tiny": 500, "long": 20}
 """Questions of a connection that are not answered yet."""

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs import native
-from qunfs.protocol.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 
 
 def _free_authenticators(mac_bytes: int) -> None:
     """MACs of so many bytes that nobody computes or checks; before any module that knows their size is imported."""
-    from qunfs.protocol import authenticator
+    from qunfs.protocol.model import authenticator
 
     class Free:
         """Everything is authentic."""
@@ -63,7 +63,7 @@ class _RandomOrder:
 
 def _random_quorums() -> None:
     """A client without preferred quorums."""
-    from qunfs.protocol.trust import Trust
+    from qunfs.protocol.client.server_choice import Trust
 
     ordinary = Trust.preference
     orders: dict[tuple[int, int], Any] = {}

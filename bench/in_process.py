@@ -24,14 +24,14 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.client import Client
-from qunfs.protocol.operation import Answer, Call, Credentials
-from qunfs.protocol.packing import pack
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica
 from server.store import open_store
 
 CLIENT: Final = 1
@@ -75,13 +75,14 @@ class InProcess:
         return answer
 
     def _finish(self) -> Any:
-        client, rpc, origin = self._client, self._client.rpc, Origin(False, CLIENT, 1)
-        while not client.completions:
-            outgoing, rpc.outgoing = rpc.outgoing, []
+        origin = Origin(False, CLIENT, 1)
+        outgoing, completions = self._client.take_output()
+        while not completions:
             assert outgoing, "nobody contends and nothing is lost"
             for server, payload in outgoing:
                 self._deliver(server, origin, payload)
-        done = client.completions.pop()
+            outgoing, completions = self._client.take_output()
+        (done,) = completions
         if done.error is not None:
             raise done.error
         return done.result

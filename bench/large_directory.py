@@ -27,7 +27,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 CRED: Final = Credentials(0, 0)
 BATCH: Final = 25

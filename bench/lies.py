@@ -3,9 +3,9 @@
 from collections.abc import Callable, Container
 from itertools import repeat
 
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.history import LogicalTimestamp, ReplicaHistory, barrier
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory, barrier
+from qunfs.protocol.model.messages import (
     Adopt,
     Query,
     QueryReply,
@@ -17,8 +17,8 @@ from qunfs.protocol.messages import (
     Update,
     UpdateReply,
     VouchReply,
+    rows_digest,
 )
-from qunfs.protocol.sync import rows_digest
 
 Objects = tuple[tuple[int, ...], ...]
 

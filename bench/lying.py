@@ -3,10 +3,10 @@
 from typing import Any, Final
 
 from bench.lies import Objects, objects_of
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.messages import HEADER, Reply, ToServer, Type
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.messages import HEADER, Reply, ToServer, Type
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 
 REMEMBERED_MAX: Final = 65_536
 """Questions whose replies are still to come; more are a flood, and its replies may be true."""

@@ -18,15 +18,18 @@ from bench import relentless
 from bench.lies import Objects, damaged, mutated, under_a_barrier, with_histories, wrong_answers, wrong_data
 from bench.lying import LyingReplica
 from qunfs import cluster, processes
-from qunfs.protocol.authenticator import MAC_BYTES, Authenticator
-from qunfs.protocol.errors import QunfsError
-from qunfs.protocol.history import ZERO_HISTORY, Kind, ReplicaHistory
-from qunfs.protocol.messages import HEADER, Culled, Reply, Shown, Status, Type, UpdateReply
-from qunfs.protocol.operation import Registry
-from qunfs.protocol.quorum import QuorumSystem
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows, StoreView
-from qunfs.protocol.versions import VersionStore
+from qunfs.old_names import attributes_of
+from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
+from qunfs.protocol.model.messages import HEADER, Culled, Reply, Shown, Status, Type, UpdateReply
+from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows, StoreView
+from qunfs.protocol.store.versions import VersionStore
+
+__getattr__ = attributes_of(__name__)
 
 # ---- what is wrong in replies
 

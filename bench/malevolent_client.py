@@ -22,7 +22,7 @@ from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping
 from qunfs.net.tls import Peer
-from qunfs.protocol.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 
 LOOPBACK: Final = "127.0.0.1"
 PERMISSION: Final = "may-be-attacked"

@@ -17,8 +17,8 @@ from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.processes import replica_pid
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
 
 WARM_UP: Final = 0.1
 """Share of the operations of a part that come before it and are not measured."""

@@ -18,7 +18,7 @@ from bench.postmark import Phase, Progress, Result
 from bench.system import System
 from qunfs import mounts
 from qunfs.processes import arguments_of, wait_gone
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 UNMOUNT_SECONDS_MAX: Final = 20.0
 NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")

@@ -21,7 +21,7 @@ from qunfs.nfs.types import (
     sattr3,
 )
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 LISTED: Final = 16
 """Names in the directory that is listed."""

@@ -6,6 +6,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench import paper
 from bench.drawing import Line, bars_plot, lines_plot, paper_line, require_matplotlib, save
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

@@ -17,7 +17,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000

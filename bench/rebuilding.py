@@ -27,7 +27,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfs_fh3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 TASKS: Final = 4
 WINDOW_S: Final = 20.0

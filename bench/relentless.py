@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from bench.lies import Objects, damaged, under_a_barrier, with_histories
 from bench.lying import REMEMBERED_MAX, LyingReplica
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.messages import Culled, Reply, Shown, Status, ToServer, Update, UpdateReply
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.messages import Culled, Reply, Shown, Status, ToServer, Update, UpdateReply
 
 AHEAD: Final = 1000
 """How far above all that it has seen a liar's barrier stands: more than others add to it in a few rounds."""

@@ -12,7 +12,7 @@ from bench.system import System
 from qunfs import processes
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 ANSWER_SECONDS_MAX: Final = 10.0
 START_SECONDS_MAX: Final = 30.0

@@ -28,7 +28,7 @@ from qunfs.objects.state import (
     pack_entry,
     unpack_header,
 )
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from server.lmdb_rows import LmdbRows
 
 BATCH_ROWS: Final = 50_000

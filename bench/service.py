@@ -11,7 +11,7 @@ from bench.measuring.document import Figures, medians, record
 from bench.measuring.runs import undisturbed
 from bench.metered_service import Task
 from bench.system import System
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "bench.service_client"
 

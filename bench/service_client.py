@@ -14,6 +14,9 @@ from bench.metered_service import Bench, Task, sound
 from qunfs import cluster, garbage_collection
 from qunfs.driver.client import open_client
 from qunfs.objects import REGISTRY
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 
 async def run(fields: dict[str, Any]) -> None:

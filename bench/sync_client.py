@@ -25,9 +25,9 @@ from qunfs import cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 CUT_OFF: Final = "cut off"
 """What the process says when it wants replicas killed; it goes on when it is told anything."""

@@ -18,7 +18,7 @@ from bench.service import medians_of_parts
 from bench.sync_client import CUT_OFF, Task
 from bench.system import System
 from qunfs import processes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "bench.sync_client"
 LATE: Final = 1

@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS_MAX: Final = 10.0

@@ -20,8 +20,8 @@ from fuse_client.credentials import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.permissions import READ, SEARCH, WRITE, granted
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
 
 _PROC: Final = Path("/proc")
 

@@ -28,7 +28,7 @@ import uuid
 from pathlib import Path
 from typing import Final
 
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX

@@ -8,8 +8,8 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Credentials
 
 GROUPS_LIFETIME_S: Final = 1.0
 """How long the groups of a process are believed: reading them costs more than the rest of a cached request."""

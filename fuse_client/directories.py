@@ -15,7 +15,7 @@ from fuse_client.name_cache import Mark, NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, entryplus3, fattr3, nfsstat3
 from qunfs.objects.permissions import SEARCH, granted
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 PAGE_BYTES: Final = 65_536
 """What one READDIRPLUS asks for; the kernel takes 4 KiB at a time."""

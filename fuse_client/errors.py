@@ -10,7 +10,7 @@ import pyfuse3
 
 from fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.errors import OperationGivenUp, OperationRefused, WrongClock
+from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, WrongClock
 
 log = logging.getLogger(__name__)
 

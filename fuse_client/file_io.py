@@ -34,8 +34,8 @@ from fuse_client.files import Files, Handle, OpenFile, may_write, mode_once_writ
 from fuse_client.mapped import leaves_time
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
-from qunfs.protocol.errors import OperationRefused, QunfsError
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger(__name__)
 

@@ -25,7 +25,7 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import WRITE, granted, is_superuser, mode_without_set_id
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 T = TypeVar("T")
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from fuse_client.files import OpenFile, mode_once_written
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 WRITTEN_BACK_S: Final = 40.0
 """When the kernel has written what was in a mapping at a time: pages are old after 30 s, and looked for every 5."""

@@ -23,7 +23,7 @@ from fuse_client.operations import QunfsOperations
 from qunfs import mounts
 from qunfs.nfs.service import MetadataService
 from qunfs.processes import followed
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)
 

@@ -28,8 +28,8 @@ from qunfs.nfs.types import CREATE3res, RENAME3res, createmode3, fattr3, ftype3,
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
-from qunfs.protocol.errors import OperationGivenUp, OperationRefused
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
+from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ import pyfuse3
 from fuse_client.files import OpenFile
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 _SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ABOUT_NS: Final = 10_000_000_000

@@ -41,14 +41,14 @@ _SUFFIX: Final = EXTENSION_SUFFIXES[0]
 
 def modules() -> list[str]:
     """The files, relative to ROOT, that are compiled."""
-    found = [path.relative_to(ROOT) for package in _PACKAGES for path in (ROOT / package).glob("*.py")]
+    found = [path.relative_to(ROOT) for package in _PACKAGES for path in (ROOT / package).rglob("*.py")]
     return sorted([*(str(path) for path in found if path.name != "__init__.py"), *_MODULES])
 
 
 def digest() -> str:
     """What a build of the present sources is called."""
     state = blake2b(f"{sys.implementation.cache_tag} {_SUFFIX} {modules()}".encode(), digest_size=16)
-    for path in sorted(path for package in _KNOWN_TO_THEM for path in (ROOT / package).glob("*.py")):
+    for path in sorted(path for package in _KNOWN_TO_THEM for path in (ROOT / package).rglob("*.py")):
         source = path.read_bytes()
         state.update(b"%s\0%d\0" % (os.fsencode(path.relative_to(ROOT)), len(source)))
         state.update(source)

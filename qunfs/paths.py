@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def absolute(path: Path) -> Path:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.protocol.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, StorageError
 from server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_journal
 from server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 

@@ -21,7 +21,7 @@ import zlib
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from qunfs.protocol.errors import StorageError
+from qunfs.protocol.model.errors import StorageError
 
 JOURNAL_BYTES: Final = 4 << 20
 """Room for some 2,000 updates between two checkpoints."""

@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 import lmdb
 
-from qunfs.protocol.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, StorageError
 
 Durability = Literal["sync", "async"]
 

@@ -18,12 +18,12 @@ from qunfs.net.stopping import Stopping, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.beginning import Outdated
-from qunfs.protocol.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.room import Room
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.reloading import Word, give_word
 from server.lmdb_rows import Durability
 from server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside

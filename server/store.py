@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.paths import sync_directory
-from qunfs.protocol.errors import DataLost, StorageError
-from qunfs.protocol.room import Room
-from qunfs.protocol.versions import Genesis, VersionStore
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.store.versions import Genesis, VersionStore
 from server.disk_rows import DiskRows
 from server.lmdb_rows import RESERVE_BYTES, Durability
 

@@ -13,7 +13,7 @@ from qunfs import cluster as cluster_package
 from qunfs.cluster import Cluster, Genesis, create, load
 from qunfs.cluster.file import text_of
 from qunfs.net.tls import Peer, make_contexts
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 @pytest.fixture(scope="module")

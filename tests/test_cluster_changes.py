@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.cluster import Cluster, changing, create, keys, load
 from qunfs.cluster.file import text_of
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 RELEASED = Path(__file__).parent / "cluster-4934f9b.toml"
 """As ``qunfs init`` of that commit has made it."""

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster import Cluster, create, load
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
 LEVELS = [(0, 1), (0, 1)]
 

@@ -30,9 +30,9 @@ def _run(arguments: list[str], **environment: str) -> str:
 
 @needs_build
 def test_processes_run_compiled_code_unless_told_not_to() -> None:
-    where = ["-c", "import qunfs.protocol.wire as w; print(w.__file__)"]
+    where = ["-c", "import qunfs.protocol.model.parsing as w; print(w.__file__)"]
     assert "/build/native/" in _run(where)
-    assert _run(where, QUNFS_PURE="1").strip().endswith("qunfs/protocol/wire.py")
+    assert _run(where, QUNFS_PURE="1").strip().endswith("qunfs/protocol/model/parsing.py")
 
 
 @needs_build
@@ -87,7 +87,7 @@ def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeyp
     for package in ("qunfs/protocol", "qunfs/objects", "qunfs/net"):
         shutil.copytree(native.ROOT / package, tmp_path / package)
     monkeypatch.setattr(native, "ROOT", tmp_path)
-    for changed in ("qunfs/protocol/limits.py", "qunfs/objects/codes.py"):
+    for changed in ("qunfs/protocol/model/limits.py", "qunfs/objects/codes.py"):
         before = native.digest()
         with (tmp_path / changed).open("a") as source:
             source.write("\n")

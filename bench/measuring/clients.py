@@ -16,7 +16,7 @@ from typing import Any, Final
 from bench.measuring.closed_loop import STUCK_S, Report, Schedule
 from bench.measuring.latencies import unpacked
 from qunfs.processes import tail_of
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 READY_SECONDS_MAX: Final = 120.0
 END_SECONDS_MAX: Final = 5.0

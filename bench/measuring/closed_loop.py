@@ -16,7 +16,7 @@ from typing import Any, Final
 import trio
 
 from bench.measuring.latencies import packed
-from qunfs.protocol.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000
 STUCK_S: Final = 30.0

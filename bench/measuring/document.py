@@ -14,7 +14,7 @@ from statistics import median
 from typing import Any, Final
 
 from bench.measuring import machine
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 SCHEMA: Final = "qunfs-bench"
 SCHEMA_VERSION: Final = 1

@@ -9,7 +9,7 @@ import typer
 
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def bundle(

@@ -8,7 +8,7 @@ import typer
 
 from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.output import say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.protocol.errors import LocalError, ahead_or_behind
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.quorum import mask_of
+from qunfs.protocol.model.errors import LocalError, ahead_or_behind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import mask_of
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

@@ -7,7 +7,7 @@ import typer
 
 from qunfs.cli.bench.postmark import FILES, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from bench.postmark import Counts, Progress, Result

@@ -8,7 +8,7 @@ from typing import Final
 from bench.postmark import Phase, Progress
 from bench.system import System
 from qunfs import processes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 CRASH_TENTH: Final = 6
 """The sixth tenth of the transactions begins half-way."""

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.protocol.quorum import mask_of
-from qunfs.protocol.room import Room
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.quorum import mask_of
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

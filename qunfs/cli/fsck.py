@@ -10,6 +10,9 @@ import typer
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
 from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

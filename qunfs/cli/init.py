@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.output import counted, say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def init(

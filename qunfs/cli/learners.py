@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from itertools import combinations
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.quorum import ThresholdQuorums, mask_of, servers_of
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, servers_of
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

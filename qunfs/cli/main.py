@@ -5,7 +5,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from qunfs.protocol.errors import QunfsError
+from qunfs.protocol.model.errors import QunfsError
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130

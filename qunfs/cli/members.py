@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs.cli.output import Status, say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -106,7 +106,7 @@ def require_others(loaded: "Cluster", server: int) -> None:
     from qunfs.cli.asking import ask
     from qunfs.cli.learners import learning
     from qunfs.cli.older import cut_off, older, version_of
-    from qunfs.protocol.quorum import mask_of, servers_of
+    from qunfs.protocol.model.quorum import mask_of, servers_of
 
     answers = ask(loaded, None)
     if any(cut_off(loaded, answers)):  # or somebody is just about to end

@@ -11,7 +11,7 @@ import typer
 
 from qunfs.cli.mount_reports import ANY_PATH, await_word
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cli.mount_request import MountRequest

@@ -25,9 +25,9 @@ from qunfs.cluster import FILE_NAME
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import LocalError, OperationRefused
-from qunfs.protocol.evidence import Finding, Ground
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.operation import Credentials
 
 if TYPE_CHECKING:
     from fuse_client.mount import MountOptions

@@ -12,7 +12,7 @@ from typing import Final
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.paths import absolute
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 TIMEOUT_SECONDS_MAX: Final = 86400.0
 

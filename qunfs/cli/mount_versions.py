@@ -13,7 +13,7 @@ import trio
 
 from qunfs.cli.older import newest, version_of
 from qunfs.cluster import FILE_NAME
-from qunfs.protocol.evidence import Finding, Ground
+from qunfs.protocol.model.evidence import Finding, Ground
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from qunfs.protocol.quorum import mask_of, servers_of
+from qunfs.protocol.model.quorum import mask_of, servers_of
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

@@ -8,7 +8,7 @@ import typer
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
 from qunfs.cli.superuser import rarely, run_as, superuser_of
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from collections.abc import Callable

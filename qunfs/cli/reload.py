@@ -18,7 +18,7 @@ def reload(directory: ClusterDirectory) -> None:
     """
     from qunfs import cluster
     from qunfs.cli.members import take_over
-    from qunfs.protocol.errors import LocalError
+    from qunfs.protocol.model.errors import LocalError
 
     loaded = cluster.load(directory)
     if not take_over(loaded):

@@ -7,7 +7,7 @@ import typer
 
 from qunfs.cli.members import await_clients, directory_and, require_others, take_over, tell_others
 from qunfs.cli.output import say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from pathlib import Path

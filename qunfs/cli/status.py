@@ -15,6 +15,9 @@ import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console, counted
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -134,7 +137,7 @@ def _tell_learning(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> None:
 
 def _doing(loaded: "Cluster", record: "MountRecord", waiting: str | None) -> str:
     """What a mount does, for its line."""
-    from qunfs.protocol.quorum import mask_of
+    from qunfs.protocol.model.quorum import mask_of
 
     if _is_detached(record):
         ends = "is detached and ends when the last program has left it"
@@ -194,7 +197,7 @@ def _sound(answer: Mapping[str, Any]) -> dict[str, Any]:
 def faults_left(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> int:
     """How many more replicas may fail until operations wait."""
     from qunfs.cli import learners
-    from qunfs.protocol.quorum import mask_of
+    from qunfs.protocol.model.quorum import mask_of
 
     whole = [row["server"] for row in rows if row["state"] == "running" and learners.is_whole(row)]
     return learners.faults_left(loaded, mask_of(whole))
@@ -204,7 +207,7 @@ def what_is_missing(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> str | 
     """What operations wait for, judged by who answers, whose clock is right and who is whole; None if a quorum is."""
     from qunfs.cli.clocks import refusing
     from qunfs.cli.learners import is_learning
-    from qunfs.protocol.quorum import ThresholdQuorums, mask_of
+    from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of
 
     wrong = refusing(rows)
     running = [row for row in rows if row["state"] == "running" and not is_learning(row)]

@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 def superuser_of(loaded: "Cluster", name: str | None, changes: bool) -> "Client":
     """The client to appear as, if it may read everything, and change it if that is wanted.  Raises LocalError."""
-    from qunfs.protocol.errors import LocalError
+    from qunfs.protocol.model.errors import LocalError
 
     principal = loaded.client(name)
     if principal.squash != "none" or principal.uids[0] > 0 or principal.gids[0] > 0:
@@ -62,7 +62,7 @@ def run_as(
     from qunfs.nfs.service import MetadataService
     from qunfs.objects import REGISTRY
     from qunfs.objects.ids import ROOT
-    from qunfs.protocol.errors import LocalError
+    from qunfs.protocol.model.errors import LocalError
 
     def no_answer(core: "QuClient") -> LocalError:
         waiting = core.waiting(0.0) or "no answer from the replicas"
@@ -128,7 +128,7 @@ def not_done(error: BaseException, failed: int) -> int:
     import sqlite3
     import traceback
 
-    from qunfs.protocol.errors import QunfsError
+    from qunfs.protocol.model.errors import QunfsError
 
     inner = error
     while isinstance(inner, BaseExceptionGroup) and len(inner.exceptions) == 1:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.protocol.evidence import Finding, Ground, is_vouched_for, text_of
+from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 
 if TYPE_CHECKING:
     from rich.table import Table

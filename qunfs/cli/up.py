@@ -9,7 +9,7 @@ import typer
 
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, counted, say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from qunfs.cluster.keys import PRIVATE
 from qunfs.cluster.model import FILE_NAME, Cluster, keys_directory
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> bytes:

@@ -22,7 +22,7 @@ from qunfs.cluster.making import check_address, check_name, common_name
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, FRESH, Client, Cluster, Server, keys_directory
 from qunfs.net.tls import Peer
 from qunfs.paths import sync_directory
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:

@@ -22,10 +22,10 @@ from qunfs.cluster.model import (
     Stamp,
 )
 from qunfs.paths import absolute
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.quorum import QuorumSystem, threshold
-from qunfs.protocol.recursive_quorum import RecursiveThresholdQuorums, recursive_threshold
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums, recursive_threshold
 
 FORMAT: Final = 1
 """The version of cluster.toml's layout."""

@@ -15,10 +15,10 @@ from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server
 from qunfs.net.tls import Peer
 from qunfs.paths import absolute
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.quorum import QuorumSystem, threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
 _PORTS: Final = range(20000, 32768)
 """Below Linux's ephemeral ports, which an outgoing connection may hold just when a replica restarts."""

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final, Literal
 
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.quorum import QuorumSystem
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem
 
 FILE_NAME: Final = "cluster.toml"
 CLIENTS_MAX: Final = 4096

@@ -2,7 +2,7 @@
 
 from qunfs.cluster.file import load, stamp_of
 from qunfs.cluster.model import FILE_NAME, Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def has_changed(cluster: Cluster) -> bool:

@@ -25,15 +25,15 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
-from qunfs.protocol.asking import Question
-from qunfs.protocol.client import Client, Completion
-from qunfs.protocol.errors import LocalError, MalformedMessage, OperationGivenUp
-from qunfs.protocol.evidence import Finding
-from qunfs.protocol.history_cache import OBJECTS_KEPT
-from qunfs.protocol.messages import Reply, StatusQuery, StatusReply
-from qunfs.protocol.operation import SESSION_BYTES, Answer, Call, Registry
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import QuorumSystem, ThresholdQuorums, mask_of
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.client.history_cache import OBJECTS_KEPT
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client, Completion
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationGivenUp
+from qunfs.protocol.model.evidence import Finding
+from qunfs.protocol.model.messages import Reply, StatusQuery, StatusReply
+from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
+from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
 log = logging.getLogger("qunfs.client")
 
@@ -342,8 +342,7 @@ class QuClient:
                 return
             events = busy_polling.poll(ready, left, _AWAKE_S)
             self._reactor.poll(0)
-            if self._client.completions or self._client.rpc.outgoing:
-                self._after_activity()
+            self._after_activity()
             for fd, _ in events:
                 if fd == self._yield_fd:
                     return
@@ -357,24 +356,26 @@ class QuClient:
             ready.register(self._yield_fd, select.POLLIN)
         return ready
 
-    def _after_activity(self) -> None:
-        """Send what the client has to send and wake the tasks whose operations are complete."""
-        rpc = self._client.rpc
-        if rpc.outgoing:
-            outgoing, rpc.outgoing = rpc.outgoing, []
+    def _after_activity(self, may_gather: bool = False) -> None:
+        """Send what the client has to send and wake the tasks whose operations are complete.
+
+        ``may_gather``: when several tasks are woken, the caller sends after they have asked their next.
+        """
+        outgoing, completions = self._client.take_output()
+        if may_gather:
+            self._gathering = len(completions) > 1
+        if outgoing:
             last = send_each(self._connections, outgoing)
             if last >= 0:
                 self._asked_last = last
                 if not self._gathering:
                     self._reactor.flush()
-        if self._client.completions:
-            completions, self._client.completions = self._client.completions, []
-            for completion in completions:
-                waiter = self._waiters.get(completion.ticket)
-                if waiter is not None:
-                    waiter.completion = completion
-                    if waiter.event is not None:
-                        waiter.event.set()
+        for completion in completions:
+            waiter = self._waiters.get(completion.ticket)
+            if waiter is not None:
+                waiter.completion = completion
+                if waiter.event is not None:
+                    waiter.event.set()
 
     async def pump(self) -> None:
         """Run the connections until cancelled."""
@@ -384,8 +385,7 @@ class QuClient:
             await self._wait_for_something()
             self._reactor.poll(0)
             self._let_time_pass()
-            self._gathering = len(self._client.completions) > 1
-            self._after_activity()
+            self._after_activity(may_gather=True)
             if self._gathering:
                 await self._send_together()
 

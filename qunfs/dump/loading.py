@@ -18,10 +18,10 @@ from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT, type_of
-from qunfs.protocol.errors import LocalError, OperationRefused
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Call, QueryUpdate
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call, QueryUpdate
+from qunfs.protocol.model.packing import pack
 
 LINE_BYTES_MAX: Final = 1 << 20
 """More than any line has: 64 KiB of extended attributes as \\u0000 are 384 KiB."""

@@ -16,7 +16,7 @@ from qunfs.fsck.namespace_database import State
 from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
-from qunfs.protocol.operation import QueryUpdate
+from qunfs.protocol.model.operation import QueryUpdate
 
 _TOGETHER: Final = 256
 """Limits.queries_per_message_max."""

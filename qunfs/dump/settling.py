@@ -16,9 +16,9 @@ from qunfs.dump.copy import Copy
 from qunfs.dump.reading import Reader
 from qunfs.fsck.census import Census, Replicas
 from qunfs.fsck.walk import generation
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.operation import QueryUpdate
-from qunfs.protocol.quorum import QuorumSystem
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.quorum import QuorumSystem
 
 ROUNDS_MAX: Final = 16
 _LOOKS_MAX: Final = 16

@@ -14,8 +14,8 @@ from qunfs.dump.reading import Reader
 from qunfs.dump.settling import Settling
 from qunfs.dump.writing import Writer, Written
 from qunfs.fsck.census import Replicas
-from qunfs.protocol.operation import QueryUpdate
-from qunfs.protocol.quorum import QuorumSystem
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.quorum import QuorumSystem
 
 STILL_S: Final = 30.0
 

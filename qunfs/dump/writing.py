@@ -18,7 +18,7 @@ from qunfs.objects.ids import ROOT, is_directory
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.loading import parse_attributes
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpack_attributes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 _PAGE: Final = 1024
 _DIRECTORY: Final = int(ftype3.NF3DIR)

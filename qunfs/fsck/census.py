@@ -12,14 +12,13 @@ import trio
 
 from qunfs.fsck.findings import Fault, Kind, ReplicaState
 from qunfs.objects.ids import is_valid
-from qunfs.protocol.asking import Question
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.evidence import Finding
-from qunfs.protocol.history import ZERO_TIMESTAMP, LogicalTimestamp
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Reply, Roll, RollReply, Status
-from qunfs.protocol.quorum import QuorumSystem, mask_of, servers_of
-from qunfs.protocol.store import Listed
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.evidence import Finding
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Listed, Reply, Roll, RollReply, Status
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 PATIENCE_S: Final = 10.0
 """How long a replica may take for a page; one that is stopped or full of work is then done without."""

@@ -14,10 +14,10 @@ from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.repairing import Repairs
 from qunfs.fsck.walk import Walk
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.messages import StatusQuery, StatusReply
-from qunfs.protocol.operation import QueryUpdate
-from qunfs.protocol.quorum import QuorumSystem
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.messages import StatusQuery, StatusReply
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.quorum import QuorumSystem
 
 
 def _silent(_text: str) -> None:

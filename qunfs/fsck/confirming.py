@@ -15,9 +15,9 @@ from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, generation, replies
 from qunfs.nfs.calls import Reply, query_call
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Call, QueryUpdate
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call, QueryUpdate
+from qunfs.protocol.model.packing import pack
 
 WALKS_MAX: Final = 3
 """Walks that are made to confirm something while directories move."""

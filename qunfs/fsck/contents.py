@@ -17,8 +17,8 @@ from qunfs.fsck.walk import SUPERUSER, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import is_file
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.operation import QueryUpdate
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
 
 ASIDE: Final = "lost+found"
 

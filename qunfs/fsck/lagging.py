@@ -12,12 +12,12 @@ import trio
 from qunfs.fsck.census import PATIENCE_S, Census, Replicas
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.history import ZERO_TIMESTAMP, LogicalTimestamp
-from qunfs.protocol.messages import Query, QueryItem, QueryReply
-from qunfs.protocol.operation import Call, QueryUpdate
-from qunfs.protocol.packing import pack
-from qunfs.protocol.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
+from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
+from qunfs.protocol.model.operation import Call, QueryUpdate
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 _TOGETHER: Final = 16
 """Histories asked for at once: a long one has a hundred kilobytes, and a reply holds two megabytes."""

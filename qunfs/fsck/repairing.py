@@ -14,9 +14,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.checking import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.operation import Call, QueryUpdate
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Call, QueryUpdate
+from qunfs.protocol.model.packing import pack
 
 LOST_AND_FOUND: Final = b"lost+found"
 

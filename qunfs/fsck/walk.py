@@ -29,8 +29,8 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.operation import Answer, Call, Credentials, QueryUpdate
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 
 SUPERUSER: Final = Credentials(0, 0)
 

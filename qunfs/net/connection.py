@@ -10,7 +10,7 @@ from typing import Final, Protocol
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tls import Peer, TlsChannel
-from qunfs.protocol.errors import MalformedMessage
+from qunfs.protocol.model.errors import MalformedMessage
 
 RECEIVE = select.EPOLLIN
 RECEIVE_AND_SEND = select.EPOLLIN | select.EPOLLOUT

@@ -3,7 +3,7 @@
 from struct import Struct
 from typing import Final
 
-from qunfs.protocol.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 HEADER: Final = Struct(">I")
 _HEADER_BYTES: Final = HEADER.size

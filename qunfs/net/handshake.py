@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
-from qunfs.protocol.errors import MalformedMessage
+from qunfs.protocol.model.errors import MalformedMessage
 
 _GREETING: Final = b"qunfs 4"
 """The first frame of the accepting side; the number is the version of everything that follows."""

@@ -32,8 +32,8 @@ from qunfs.net.handshake import Address, Dialled, Handshake
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
 from qunfs.net.local import LocalListener, call_locally, is_trusted
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.limits import DEFAULT_LIMITS, Limits
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 
 _log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-from qunfs.protocol.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 _READ_BYTES: Final = 16 * 1024
 """The plaintext of one TLS record (RFC 8446 section 5.1): SSL_read never returns more at once."""

@@ -15,7 +15,7 @@ from qunfs.nfs.types import (
     sattr3,
 )
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 _XATTR_NAME_END: Final = XATTR_NAME_MAX + 1
 _XATTR_BYTES_END: Final = XATTR_BYTES_MAX + 1

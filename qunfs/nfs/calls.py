@@ -8,10 +8,10 @@ from msgpack import unpackb
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
 from qunfs.objects.state import ATTRIBUTES
-from qunfs.protocol.errors import NoRoom
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Answer, Call, Credentials, QueryUpdate
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
+from qunfs.protocol.model.packing import pack
 
 ATTEMPTS: Final = 256
 """How often a procedure starts over because what it had read was no longer so; JUKEBOX after that.

@@ -15,8 +15,8 @@ from qunfs.nfs.types import (
     nfsstat3,
 )
 from qunfs.objects.codes import COOKIE_MAX
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Credentials
 
 _RESULT_BYTES: Final = 108
 """XDR bytes of a reply besides its entries: status, attributes, verifier, end of list, eof."""

@@ -33,7 +33,7 @@ from qunfs.nfs.types import (
     sattr3,
 )
 from qunfs.objects.ids import is_valid
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 _SIGHTINGS: Final = 3
 """How often a name has to lead to one and the same object that is not there before the entry counts as a fault.

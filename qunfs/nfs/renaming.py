@@ -10,7 +10,7 @@ from typing import Final
 from qunfs.nfs.calls import ATTEMPTS, Procedures, Reply, Unsendable, not_a_directory, parse_answer, query_call
 from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, RENAME3res, nfs_fh3, nfsstat3
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 _DEPTH_MAX: Final = 1 << 16
 """How far up to look for the root: reads stay bounded whatever a malevolent client has built."""

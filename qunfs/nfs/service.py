@@ -17,7 +17,7 @@ from qunfs.nfs.naming import NamingProcedures
 from qunfs.nfs.renaming import RenameProcedures
 from qunfs.nfs.types import FSINFO3res, FSSTAT3res, PATHCONF3res, nfs_fh3
 from qunfs.objects.codes import FILE_BYTES_MAX, LINK_MAX, NAME_MAX
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 _FILES: Final = 1 << 48
 """File slots that FSSTAT shows: ids never run out, and nobody counts those in use."""

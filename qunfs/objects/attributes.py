@@ -2,6 +2,7 @@
 
 from typing import Any, Final
 
+from qunfs.objects.argument_types import Nothing, fields, one_of
 from qunfs.objects.codes import FILE_BYTES_MAX, STORE_BYTES, TIME_MAX, TIME_MIN, VERIFIER_BYTES, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import (
@@ -18,7 +19,6 @@ from qunfs.objects.permissions import (
     require_write,
     without_set_id,
 )
-from qunfs.objects.shapes import Nothing, fields, one_of
 from qunfs.objects.state import DIRECTORY_BYTES, TARGET_ROW, VERIFIER_ROW, Attributes
 
 _REGULAR: Final = int(ftype3.NF3REG)

@@ -7,12 +7,12 @@ its names moves on: RETRY when somebody has been there since the caller looked.
 
 from typing import Any, Final
 
+from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, fields, shape_of
 from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, ftype3, nfsstat3
 from qunfs.objects.directory import Directory, parse_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid
 from qunfs.objects.invocation import Invocation, Refusal, query, update
 from qunfs.objects.permissions import is_superuser
-from qunfs.objects.shapes import NO_ARGUMENT, Nothing, fields, shape_of
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
     COOKIE_ROWS,
@@ -29,8 +29,7 @@ from qunfs.objects.state import (
     unpack_header,
 )
 from qunfs.objects.topology import bump
-from qunfs.protocol.execution import TYPE_KEY
-from qunfs.protocol.operation import ObjectView
+from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
 
 MENDS_MAX: Final = 4096
 """Entries and cookies that one ``fsck.index`` mends: the version that it makes stays small."""

@@ -5,11 +5,11 @@ from typing import Final
 
 import msgpack
 
+from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, one_of, shape_of
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.shapes import NO_ARGUMENT, Nothing, Shapes, one_of, shape_of
 from qunfs.objects.state import ATTRIBUTES_ROW, GENERATION_ROW
-from qunfs.protocol.operation import Context, MethodFailed, ObjectView
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
 
 _VALUE_ROW: Final = b"n"
 _VALUE_MAX: Final = (1 << 63) - 1

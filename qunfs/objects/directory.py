@@ -5,11 +5,11 @@ from typing import Any, Final
 
 import msgpack
 
+from qunfs.objects.argument_types import fields, one_of
 from qunfs.objects.codes import COOKIE_MAX, NAME_MAX, SUBDIRECTORIES_MAX, ftype3, nfsstat3
 from qunfs.objects.ids import disguised, is_directory, type_of
 from qunfs.objects.invocation import Invocation, Node, Refusal, query
 from qunfs.objects.permissions import READ, SEARCH, allows, require
-from qunfs.objects.shapes import fields, one_of
 from qunfs.objects.state import (
     COOKIE_ROWS,
     DIRECTORY_ROW,
@@ -24,7 +24,7 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
-from qunfs.protocol.operation import ObjectView
+from qunfs.protocol.model.operation import ObjectView
 
 _PAGE_ENTRIES_MAX: Final = 2048
 _PAGE_BYTES_MAX: Final = 256 * 1024

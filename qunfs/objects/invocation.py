@@ -8,14 +8,13 @@ A refusal has the same form, with the attributes as they are.
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.shapes import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.state import ATTRIBUTES_ROW, Attributes, unpack_attributes
-from qunfs.protocol.execution import TYPE_KEY
-from qunfs.protocol.operation import RESERVED_PREFIX, Context, Credentials, MethodFailed, ObjectView
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Context, Credentials, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
 
 _FIRST_ROW: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 _OK: Final = int(nfsstat3.NFS3_OK)

@@ -7,6 +7,7 @@ has left.  An object comes in one piece or in several; the last one has its attr
 
 from typing import Any, Final
 
+from qunfs.objects.argument_types import Nothing, fields, one_of, shape_of
 from qunfs.objects.attributes import ID_MAX
 from qunfs.objects.codes import (
     COOKIE_MAX,
@@ -26,7 +27,6 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, ROOT, is_directory, is_valid
 from qunfs.objects.invocation import Invocation, Refusal, update
 from qunfs.objects.permissions import MODE_BITS, is_superuser
-from qunfs.objects.shapes import Nothing, fields, one_of, shape_of
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
     DIRECTORY_BYTES,
@@ -44,8 +44,7 @@ from qunfs.objects.state import (
     xattr_key,
 )
 from qunfs.objects.xattr import parse_xattr_name
-from qunfs.protocol.execution import TYPE_KEY
-from qunfs.protocol.operation import ObjectView
+from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
 
 DUMP_BYTES: Final = 16
 """A dump is named by a UUID."""

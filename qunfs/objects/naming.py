@@ -5,12 +5,12 @@ Each is one atomic update of the directory, which is its home, and of the object
 
 from typing import Any, Final
 
+from qunfs.objects.argument_types import PAIR, Nothing, fields, shape_of
 from qunfs.objects.attributes import new_attributes, parse_changes, parse_verifier
 from qunfs.objects.codes import LINK_MAX, PATH_MAX, ftype3, nfsstat3
 from qunfs.objects.directory import Directory, is_dot, open_directory, parse_name, start_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
-from qunfs.objects.shapes import PAIR, Nothing, fields, shape_of
 from qunfs.objects.state import TARGET_ROW, VERIFIER_ROW, Entry
 
 _REMOVAL: Final = fields(int, bytes, int)

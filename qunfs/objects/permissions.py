@@ -9,7 +9,7 @@ from typing import Final
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import Attributes
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 READ: Final = 4
 WRITE: Final = 2

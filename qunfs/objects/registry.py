@@ -2,6 +2,6 @@
 
 from typing import Final
 
-from qunfs.protocol.operation import Registry
+from qunfs.protocol.model.operation import Registry
 
 REGISTRY: Final = Registry()

@@ -2,13 +2,13 @@
 
 from typing import Any, Final, NamedTuple
 
+from qunfs.objects.argument_types import Nothing, fields
 from qunfs.objects.codes import ftype3, nfsstat3
 from qunfs.objects.directory import Directory, is_dot, open_directory, parse_name
 from qunfs.objects.ids import TOPOLOGY, is_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.naming import require_new
 from qunfs.objects.permissions import WRITE, require, require_unlink
-from qunfs.objects.shapes import Nothing, fields
 from qunfs.objects.state import Entry
 from qunfs.objects.topology import bump
 

@@ -2,12 +2,12 @@
 
 from typing import Final
 
+from qunfs.objects.argument_types import fields, one_of
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX, XATTRS_BYTES_MAX, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import READ, S_ISVTX, WRITE, is_owner, is_superuser, require
-from qunfs.objects.shapes import fields, one_of
 from qunfs.objects.state import XATTR_ROWS, xattr_key
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 
 CREATE: Final = 1
 REPLACE: Final = 2

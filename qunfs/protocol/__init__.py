@@ -2,4 +2,6 @@
 
 Pure: no I/O, no clock, no randomness, no threads.  Time and chance come in as arguments, messages go out as
 values.  The driver persists first and sends afterwards.
+
+``model`` is what both sides share.  ``client`` and ``store`` import only that, and ``replica`` imports ``store`` too.
 """

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import NamedTuple
 
-from qunfs.protocol.quorum import QuorumSystem, threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.adversaries.alone_lies import Liars, chain, litter
 from tests.adversaries.alone_world import NotDone, World, bound
 

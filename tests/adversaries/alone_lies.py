@@ -8,11 +8,11 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Final
 
-from qunfs.protocol.authenticator import MAC_BYTES, column
-from qunfs.protocol.classify import setup
-from qunfs.protocol.errors import VersionMissing
-from qunfs.protocol.execution import Code, run_query
-from qunfs.protocol.history import (
+from qunfs.protocol.client.query_round import answer_digest
+from qunfs.protocol.model.authenticator import MAC_BYTES, column
+from qunfs.protocol.model.classify import setup
+from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -25,7 +25,7 @@ from qunfs.protocol.history import (
     method,
     unpack_timestamp,
 )
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.messages import (
     Adopt,
     Culled,
     Query,
@@ -37,11 +37,11 @@ from qunfs.protocol.messages import (
     Update,
     UpdateReply,
 )
-from qunfs.protocol.operation import parse_operation_untrusted
-from qunfs.protocol.querying import answer_digest
-from qunfs.protocol.quorum import mask_of
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.model.operation import Code, parse_operation_untrusted
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.replica.execution import run_query
+from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.alone_world import World
 from tests.simulation.objects import SIMULATED
 

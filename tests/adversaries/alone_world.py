@@ -7,20 +7,20 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator, column
-from qunfs.protocol.classify import Request, RequestRefused, setup
-from qunfs.protocol.client import Client
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.history import ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import pack_update, pack_update_body
-from qunfs.protocol.operation import Call, Credentials, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import QuorumSystem, mask_of, servers_of
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.model.classify import Request, RequestRefused, setup
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import pack_update, pack_update_body
+from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.clock import Clock
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 
@@ -198,7 +198,7 @@ class World:
     def _flush(self, client: Client) -> None:
         outgoing, client.rpc.outgoing = client.rpc.outgoing, []
         for server, payload in outgoing:
-            self._carry(server, Origin(False, client._means.identity.client, self.clients), payload)
+            self._carry(server, Origin(False, client._context.identity.client, self.clients), payload)
 
     def run(self, what: str, objects: Sequence[int], most: int = 2000) -> tuple[int, float]:
         """The client does something; the round trips and the seconds that it took.  Raises NotDone."""

@@ -3,18 +3,18 @@
 from collections.abc import Callable, Sequence
 from random import Random
 
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.beginning import Stage as Begun
-from qunfs.protocol.client import Client
-from qunfs.protocol.history import Candidate, Kind, ReplicaHistory
-from qunfs.protocol.life import LIFE_STEP, life_after
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Begin, Type
-from qunfs.protocol.operation import Call
-from qunfs.protocol.quorum import ThresholdQuorums, threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Begin, Type
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import ThresholdQuorums, threshold
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
+from qunfs.protocol.replica.startup import Stage as Begun
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.stage import Stage
 from tests.protocol.scripted import CREDENTIALS, RIGHTS
 from tests.simulation.objects import LEDGER, SIMULATED, pack

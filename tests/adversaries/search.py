@@ -9,9 +9,8 @@ from collections.abc import Iterable, Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from qunfs.protocol.acceptance import accept
-from qunfs.protocol.classify import Request, RequestRefused, Setup, classify, proven, setup
-from qunfs.protocol.history import (
+from qunfs.protocol.model.classify import Request, RequestRefused, Setup, classify, proven, setup
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -21,8 +20,9 @@ from qunfs.protocol.history import (
     ReplicaHistory,
     barrier,
 )
-from qunfs.protocol.quorum import ThresholdQuorums, mask_of, threshold
-from qunfs.protocol.replica import _is_current
+from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, threshold
+from qunfs.protocol.replica.acceptance import accept
+from qunfs.protocol.replica.state_machine import _is_current
 
 SIZES: Final = ((1, 1), (1, 2), (1, 3), (2, 2), (0, 2), (2, 3))
 """Malevolent and faulty servers."""

@@ -3,16 +3,16 @@
 from collections.abc import Collection, Mapping, Sequence
 from random import Random
 
-from qunfs.protocol.answering import Fresh, Named, Unsettled, judge
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.classify import Request
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import Candidate, Kind, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Status
-from qunfs.protocol.quorum import mask_of, threshold
-from qunfs.protocol.replica import Replica
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.client.query_rule import Fresh, Named, Unsettled, judge
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Status
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.quorum import mask_of, threshold
+from qunfs.protocol.replica.state_machine import Replica
+from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.scripted import RIGHTS, Scripted
 from tests.simulation.objects import SIMULATED, entries, pack, unpack
 from tests.simulation.oracles import Oracles

@@ -2,8 +2,8 @@
 
 import pytest
 
-from qunfs.protocol.history import Kind, ObjectHistorySet
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.history import Kind, ObjectHistorySet
+from qunfs.protocol.model.quorum import threshold
 from tests.adversaries.alone import Case, play
 from tests.adversaries.alone_lies import Liars, chain
 from tests.adversaries.alone_world import World, bound

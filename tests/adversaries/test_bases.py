@@ -1,6 +1,6 @@
 """Bases that are proven at a later time than what was built beside them."""
 
-from qunfs.protocol.history import ZERO, Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
 from tests.adversaries.stage import Stage
 from tests.protocol.scripted import A
 

@@ -1,6 +1,6 @@
 """Replicas that fall back to a barrier when a COPY is skipped, and have let go of what was established for it."""
 
-from qunfs.protocol.history import ZERO, Kind, ReplicaHistory
+from qunfs.protocol.model.history import ZERO, Kind, ReplicaHistory
 from tests.adversaries.stage import Stage
 from tests.protocol.scripted import A, B, C
 

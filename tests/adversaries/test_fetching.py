@@ -7,14 +7,14 @@ their own.
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from qunfs.protocol.acceptance import accept
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, method
-from qunfs.protocol.messages import Adopt, Status, SyncReply, Type
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica
-from qunfs.protocol.room import Room
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.wire import number_untrusted
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, method
+from qunfs.protocol.model.messages import Adopt, Status, SyncReply, Type
+from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.acceptance import accept
+from qunfs.protocol.replica.state_machine import Origin, Replica
+from qunfs.protocol.store.interface import MemoryRows
 from server.store import open_store
 from tests.adversaries.alone_world import ALONE, CLIENTS, RIGHTS, World
 from tests.adversaries.test_mixed_again import FILES, Adopting, Waiting

@@ -13,11 +13,11 @@ import pytest
 
 from qunfs import cluster
 from qunfs.net.tls import Peer
-from qunfs.protocol.acceptance import accept
-from qunfs.protocol.authenticator import Authenticator, column
-from qunfs.protocol.classify import Request, Setup
-from qunfs.protocol.errors import NoRoom
-from qunfs.protocol.history import (
+from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.model.classify import Request, Setup
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
@@ -28,9 +28,8 @@ from qunfs.protocol.history import (
     ReplicaHistory,
     method,
 )
-from qunfs.protocol.life import LIFE_STEP
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     Begin,
     LivesReply,
     Status,
@@ -40,14 +39,15 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import NO_ARGUMENT, VOID, Call, Method, MethodClass, Operation, Registry
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica
-from qunfs.protocol.room import Room
-from qunfs.protocol.store import MemoryRows, Redo
-from qunfs.protocol.sync import answer_sync
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Method, MethodClass, Operation, Registry
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.acceptance import accept
+from qunfs.protocol.replica.life_numbers import LIFE_STEP
+from qunfs.protocol.replica.object_sync import answer_sync
+from qunfs.protocol.replica.state_machine import Origin, Replica
+from qunfs.protocol.store.interface import MemoryRows, Redo
+from qunfs.protocol.store.versions import VersionStore
 from server.service import Service, Stumbled
 from server.store import open_store
 from tests.adversaries.alone_world import World, bound
@@ -219,7 +219,7 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
     world, registry = World(threshold(1), [], silent=[5]), Registry()
     registry.register(Method("make", 1, MethodClass.UPDATE, lambda _views, _context: b"made", grows=True))
     client = world.newcomer()
-    client._means.registry = registry
+    client._context.registry = registry
     for server, replica in world.replicas.items():
         replica._registry = registry
         replica.room = Room.LOW if server else Room.ENOUGH

@@ -2,10 +2,10 @@
 
 import pytest
 
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.history import Kind
-from qunfs.protocol.messages import RecallReply, Status, Type
-from qunfs.protocol.wire import number_untrusted
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.messages import RecallReply, Status, Type
+from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.replica.admission import Rights, Squash
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A, B
 

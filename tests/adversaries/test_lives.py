@@ -8,12 +8,12 @@ from copy import deepcopy
 
 import pytest
 
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.beginning import Outdated
-from qunfs.protocol.history import Kind
-from qunfs.protocol.messages import Begin, RecallReply, Status, Sync, Type
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.wire import number_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.messages import Begin, RecallReply, Status, Sync, Type
+from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.forgetting import Forgetting, cut
 from tests.protocol.scripted import ISOLATED, A, B
 

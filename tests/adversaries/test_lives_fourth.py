@@ -7,14 +7,14 @@ than they may be, where nothing else is said.
 from collections.abc import Callable
 from dataclasses import replace
 
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.history import ZERO_TIMESTAMP, Kind
-from qunfs.protocol.life import LIFE_STEP, count_of
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Begin, BeginReply, LivesReply, Sync, Type, pack_update, pack_update_body
-from qunfs.protocol.quorum import servers_of
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Sync, Type, pack_update, pack_update_body
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import servers_of
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, count_of
+from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.forgetting import Forgetting, without
 from tests.protocol.scripted import A
 

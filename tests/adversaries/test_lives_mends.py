@@ -11,20 +11,20 @@ from random import Random
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.beginning import Outdated
-from qunfs.protocol.beginning import Stage as Begun
-from qunfs.protocol.client import Client
-from qunfs.protocol.history import Kind
-from qunfs.protocol.learning import Learning
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Begin, BeginReply, LivesReply, RecallReply, StatusQuery, Sync, Type
-from qunfs.protocol.operation import Call
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, RecallReply, StatusQuery, Sync, Type
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.startup import Stage as Begun
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.adversaries.forgetting import Forgetting, Mail, announces, heard_by_one, without
 from tests.protocol.scripted import CREDENTIALS, ISOLATED, A, B, C
 from tests.simulation.objects import LEDGER, pack, unpack

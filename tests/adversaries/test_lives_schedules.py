@@ -8,12 +8,11 @@ from copy import deepcopy
 
 import pytest
 
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.beginning import Outdated
-from qunfs.protocol.client import Client
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.history import Kind
-from qunfs.protocol.messages import (
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.messages import (
     Begin,
     BeginReply,
     LivesReply,
@@ -25,10 +24,11 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import Call
-from qunfs.protocol.quorum import servers_of
-from qunfs.protocol.replica import Origin, Send
-from qunfs.protocol.wire import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import servers_of
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.adversaries.forgetting import Forgetting, announces, cut, heard_by_one, without
 from tests.protocol.scripted import CREDENTIALS, ISOLATED, A, B, C
 from tests.simulation.objects import LEDGER, pack

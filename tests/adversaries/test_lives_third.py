@@ -15,21 +15,21 @@ import trio
 from qunfs.fsck.census import Census
 from qunfs.fsck.lagging import refresh
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.asking import Question
-from qunfs.protocol.beginning import Outdated
-from qunfs.protocol.client import Client
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.evidence import Finding
-from qunfs.protocol.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.learning import WHOLE, Learning
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Begin, LivesReply, Recall, RecallReply, Reply, RollReply, Status, Type
-from qunfs.protocol.operation import Answer, Call
-from qunfs.protocol.quorum import mask_of, threshold
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.store import Listed, MemoryRows
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.evidence import Finding
+from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Begin, Listed, LivesReply, Recall, RecallReply, Reply, RollReply, Status, Type
+from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import mask_of, threshold
+from qunfs.protocol.replica.learning import WHOLE, Learning
+from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.adversaries.forgetting import Forgetting, announces, heard_by_one, without
 from tests.adversaries.test_lives_mends import _carry, _greet, _read
 from tests.protocol.scripted import CREDENTIALS, A, B

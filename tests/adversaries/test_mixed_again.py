@@ -12,12 +12,11 @@ import pytest
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.acceptance import accept
-from qunfs.protocol.admission import Squash
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.classify import Request
-from qunfs.protocol.errors import NoRoom
-from qunfs.protocol.history import (
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -27,8 +26,8 @@ from qunfs.protocol.history import (
     ReplicaHistory,
     method,
 )
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     Adopt,
     LivesReply,
     Query,
@@ -40,11 +39,12 @@ from qunfs.protocol.messages import (
     UpdateReply,
     VouchReply,
 )
-from qunfs.protocol.operation import NO_ARGUMENT, Call
-from qunfs.protocol.quorum import QuorumSystem, mask_of, threshold
-from qunfs.protocol.replica import Origin, Send
-from qunfs.protocol.room import Room
-from qunfs.protocol.wire import number_untrusted, parse_reply_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
+from qunfs.protocol.replica.acceptance import accept
+from qunfs.protocol.replica.admission import Squash
+from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.adversaries.alone_world import ALONE, CLIENTS, LATENCY_S, NotDone, World, bound
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.contention import RIVAL
@@ -372,7 +372,7 @@ def test_who_makes_an_object_of_its_own_is_told_that_there_is_no_room() -> None:
     """
     world = World(threshold(1), [])
     client = world.newcomer()
-    client._means.registry = REGISTRY
+    client._context.registry = REGISTRY
     for replica in world.replicas.values():
         replica.room = Room.LOW
         replica._registry = REGISTRY

@@ -11,12 +11,11 @@ from random import Random
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.acceptance import accept
-from qunfs.protocol.admission import Squash
-from qunfs.protocol.classify import Request
-from qunfs.protocol.client import Client
-from qunfs.protocol.held_object import HeldObject
-from qunfs.protocol.history import (
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -25,9 +24,8 @@ from qunfs.protocol.history import (
     ObjectHistorySet,
     method,
 )
-from qunfs.protocol.life import LIFE_STEP, life_after
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     Adopt,
     AskTurns,
     Begin,
@@ -40,15 +38,17 @@ from qunfs.protocol.messages import (
     UpdateReply,
     VouchReply,
 )
-from qunfs.protocol.operation import NO_ARGUMENT, VOID, Call, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.room import Room
-from qunfs.protocol.store import Changes, MemoryRows
-from qunfs.protocol.version_tree import Version
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import number_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Operation
+from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.acceptance import accept
+from qunfs.protocol.replica.admission import Squash
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.held_object import HeldObject
+from qunfs.protocol.store.interface import Changes, MemoryRows
+from qunfs.protocol.store.version_tree import Version
+from qunfs.protocol.store.versions import VersionStore
 from tests.adversaries.alone_world import ALONE, CLIENTS, World
 from tests.adversaries.forgetting import Forgetting, without
 from tests.protocol.contention import FOUGHT_FOR, RIVAL, Site

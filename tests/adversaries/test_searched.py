@@ -2,8 +2,8 @@
 
 import pytest
 
-from qunfs.protocol import acceptance as a
-from qunfs.protocol import classify as c
+from qunfs.protocol.model import classify as c
+from qunfs.protocol.replica import acceptance as a
 from tests.adversaries.search import search, shrunk
 from tests.mutants.mutant import rewrite
 

@@ -6,18 +6,18 @@ from random import Random
 from bench.attacks import NOBODY, Attack
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.client import Client
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.history import ReplicaHistory
-from qunfs.protocol.operation import Call
-from qunfs.protocol.packing import pack
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 
 WRITER, READER = 2, 3
 """Clients besides the correct one."""

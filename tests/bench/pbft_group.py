@@ -13,10 +13,10 @@ from bench.baselines.pbft.core.ordering import Origin, Replica
 from bench.baselines.pbft.core.state import ServiceState
 from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning, replicas_for
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import Completion
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.store import MemoryRows, Rows
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.store.interface import MemoryRows, Rows
 
 NOBODY = Credentials(0, 0)
 Node = tuple[str, int]

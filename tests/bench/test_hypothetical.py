@@ -7,7 +7,7 @@ import pytest
 from bench import ablation, hypothetical
 from bench.counter import Load
 from qunfs import native
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def test_compiled_code_is_not_pretended_to_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

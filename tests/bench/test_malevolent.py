@@ -13,7 +13,7 @@ from qunfs import cluster, processes
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
-from qunfs.protocol.operation import Call, Credentials
+from qunfs.protocol.model.operation import Call, Credentials
 
 PATIENCE_S = 200.0
 HOME = 6007  # of six replicas it prefers 1, 2, 3, 4, 5

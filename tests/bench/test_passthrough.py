@@ -5,7 +5,7 @@ import pytest
 
 from bench import mounted
 from qunfs import mounts
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from bench.baselines.pbft.core.agreement import StateDiffers
 from bench.baselines.pbft.core.messages import Checkpoint, Entry, Request, Status
 from bench.baselines.pbft.core.ordering import Origin
 from bench.baselines.pbft.core.tuning import Tuning
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.errors import MalformedMessage
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.errors import MalformedMessage
 from tests.bench.pbft_group import Group, Packet, increment
 
 EVERY_TYPE = range(messages.TYPE_REQUEST, messages.TYPE_STATUS + 1)

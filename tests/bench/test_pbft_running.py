@@ -21,7 +21,7 @@ from bench.measuring.document import complaints
 from bench.system import processes_of, tear_down
 from qunfs import cluster, processes
 from qunfs.objects import REGISTRY
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from server.disk_rows import DiskRows
 from tests.bench.pbft_group import fetch, increment
 

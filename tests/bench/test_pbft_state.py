@@ -8,9 +8,8 @@ import pytest
 from bench.baselines.pbft.core.messages import Entry, pack_batch, pack_bundle, request_digest
 from bench.baselines.pbft.core.state import ServiceState
 from qunfs.objects import REGISTRY
-from qunfs.protocol.execution import Code
-from qunfs.protocol.operation import Credentials, Operation
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.model.operation import Code, Credentials, Operation
+from qunfs.protocol.store.interface import MemoryRows
 from server.disk_rows import DiskRows
 
 SESSION = b"s" * 16

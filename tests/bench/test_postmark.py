@@ -8,7 +8,7 @@ import pytest
 from bench import postmark
 from bench.postmark import Counts, Phase, Progress, Transcript
 from bench.system import Interrupted, interruptible
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 REPORT = """Done
 Time:

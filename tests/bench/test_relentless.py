@@ -9,10 +9,10 @@ import pytest
 from bench import malevolent, relentless
 from bench.attacks import NOBODY, Attack, Barriers
 from bench.lies import under_a_barrier
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.history import Kind, ReplicaHistory
-from qunfs.protocol.messages import QueryReply, Reply, Shown, Status, UpdateReply
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.history import Kind, ReplicaHistory
+from qunfs.protocol.model.messages import QueryReply, Reply, Shown, Status, UpdateReply
+from qunfs.protocol.model.parsing import parse_reply_untrusted
 from tests.bench.in_memory import TARGET, WRITER, InMemory
 
 LIAR = 0

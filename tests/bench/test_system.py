@@ -6,7 +6,7 @@ import pytest
 
 from bench import system
 from qunfs import processes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 SLEEP = "import time; time.sleep(60)"
 IGNORE_TERM = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(flush=True); time.sleep(60)"

@@ -14,7 +14,7 @@ from qunfs.cli.learners import progress
 from qunfs.cli.program import program
 from qunfs.cli.status import replica_rows, what_is_missing
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 BENCHMARKS = ("counter", "nfs", "postmark", "contention", "scale", "sync", "compare", "report")
 COMMANDS = [

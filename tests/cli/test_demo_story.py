@@ -9,7 +9,7 @@ from qunfs import processes
 from qunfs.cli import demo_story
 from qunfs.cli.demo_story import Event, Story
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def at(tenths: int, phase: Phase = Phase.TRANSACTIONS) -> Progress:

@@ -15,8 +15,8 @@ from qunfs.driver.client import open_client
 from qunfs.net.local import NAME
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 PATIENCE_S = 120.0
 

@@ -13,7 +13,7 @@ import pytest
 
 from qunfs import mounts, processes
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.cli.test_end_to_end import PATIENCE_S, done, eventually, qunfs, running
 
 QUNFS = [sys.executable, "-m", "qunfs.cli.main"]

@@ -9,7 +9,7 @@ from qunfs import mounts
 from qunfs.cli import mount_process
 from qunfs.cli.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def test_options_come_in_one_word_or_in_several() -> None:

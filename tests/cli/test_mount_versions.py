@@ -11,7 +11,7 @@ from qunfs.cli.mount_versions import FileVersions
 from qunfs.cli.older import cut_off, newest, older
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
-from qunfs.protocol.evidence import Evidence, Finding, Ground
+from qunfs.protocol.model.evidence import Evidence, Finding, Ground
 
 
 class Core:

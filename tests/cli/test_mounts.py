@@ -7,7 +7,7 @@ import pytest
 
 from qunfs import mounts
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 ODD = "/mnt/ends\x0ca\x85line\r\u2028elsewhere"
 """A name that others may give a mount point: only a newline ends a line."""

@@ -10,7 +10,7 @@ import pytest
 
 from qunfs import cluster, processes
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def test_started_replicas_listen_and_are_found_until_they_are_stopped(

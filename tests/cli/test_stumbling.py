@@ -14,8 +14,8 @@ STUMBLES = """
     import sys
     from pathlib import Path
     from qunfs import cluster, processes
-    from qunfs.protocol.messages import Type
-    from qunfs.protocol.replica import Replica
+    from qunfs.protocol.model.messages import Type
+    from qunfs.protocol.replica.state_machine import Replica
     from server import service
 
     class Stumbling(Replica):

@@ -10,8 +10,8 @@ from qunfs.cli.status import figures, replica_rows
 from qunfs.cli.suspects import as_suspect, suspects, table
 from qunfs.cluster import Cluster
 from qunfs.mounts import MountRecord
-from qunfs.protocol.evidence import Evidence, Ground
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.evidence import Evidence, Ground
+from qunfs.protocol.model.quorum import threshold
 
 
 @pytest.fixture(scope="module")

@@ -12,8 +12,8 @@ from qunfs.nfs.types import ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
-from qunfs.protocol.operation import QueryUpdate
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.quorum import threshold
 from tests.fsck.conftest import Bench, N, bench_on, tree
 from tests.nfs.conftest import ALICE, ROOT_USER
 from tests.support.local_qu import START_NS, LocalQu

@@ -4,7 +4,7 @@ import pytest
 
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory
 from qunfs.objects.state import unpack_header
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.dump.conftest import dump, load, new_core, tree_of
 from tests.fsck.conftest import Bench
 from tests.fsck.test_faults import DIRECTORY, FILE, _spoil_index

@@ -15,7 +15,7 @@ from qunfs.objects.codes import COOKIE_MAX, TIME_MIN, ftype3
 from qunfs.objects.ids import RANDOM_BITS, ROOT
 from qunfs.objects.loading import CTIME_MAX
 from qunfs.objects.state import Attributes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.dump.conftest import dump, grow, load, new_core, tree_of
 from tests.fsck.conftest import Bench
 

@@ -8,7 +8,7 @@ import pytest
 from qunfs.dump.loading import verify
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.dump.conftest import dump, grow, load, new_core, tree_of
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER, house_on

@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from bench import system
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.quorum import threshold
 from tests.faults.running import CLIENTS, SOURCES, Plan, run
 from tests.faults.schedule import KINDS, What, schedule
 from tests.simulation.linearizability import Verdict

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from qunfs.protocol.history import ZERO, ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.faults.stores import Stores
 from tests.simulation.oracles import Violation
 

@@ -24,7 +24,7 @@ from qunfs import cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.protocol.operation import Call, Credentials
+from qunfs.protocol.model.operation import Call, Credentials
 from tests.faults.history import tell
 from tests.support.file_work import FileWork, Tree
 

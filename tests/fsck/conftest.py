@@ -14,12 +14,11 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import new_id
 from qunfs.objects.state import pack_entry, unpack_attributes, unpack_header
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import LogicalTimestamp
-from qunfs.protocol.messages import Query, QueryReply, Roll, RollReply, Status, StatusQuery, StatusReply
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.store import Listed
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.history import LogicalTimestamp
+from qunfs.protocol.model.messages import Listed, Query, QueryReply, Roll, RollReply, Status, StatusQuery, StatusReply
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.quorum import threshold
 from tests.nfs.conftest import ROOT_USER, House, house_on
 from tests.support.local_qu import START_NS, LocalQu, State
 

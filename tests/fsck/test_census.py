@@ -6,12 +6,11 @@ import trio
 from qunfs.fsck import census
 from qunfs.fsck.census import Census
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.history import LogicalTimestamp
-from qunfs.protocol.messages import Roll, RollReply, Status
-from qunfs.protocol.quorum import mask_of, threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
-from qunfs.protocol.store import Listed
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.history import LogicalTimestamp
+from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
+from qunfs.protocol.model.quorum import mask_of, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.fsck.conftest import VERSION, Bench
 
 OLDER, NEWER = LogicalTimestamp(0, 0, 1, bytes(32)), LogicalTimestamp(2, 0, 1, bytes(32))

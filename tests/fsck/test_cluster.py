@@ -25,7 +25,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from server.disk_rows import DiskRows
 
 PATIENCE_S = 120.0

@@ -10,7 +10,7 @@ from qunfs import cluster
 from qunfs.cli import fsck
 from qunfs.cli import main as program
 from qunfs.fsck.findings import Fate, Fault, Kind, Report
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 @pytest.fixture

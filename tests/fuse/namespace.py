@@ -11,7 +11,7 @@ import trio
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
-from qunfs.protocol.operation import Answer, Call, Credentials
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.support.local_qu import LocalQu
 
 _LENGTH = struct.Struct(">I")

@@ -13,7 +13,7 @@ import trio
 
 from fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.fuse.namespace import RemoteQu, new_core
 
 SERVERS = 6

@@ -14,8 +14,8 @@ import trio
 
 from fuse_client.capabilities import Capabilities, Capability, held_by
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import refused
 
 USER, FIRST, COUNT = 61001, 200_001, 1000

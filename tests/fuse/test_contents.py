@@ -9,7 +9,7 @@ import pytest
 
 from fuse_client import contents
 from fuse_client.contents import ContentStore, is_marked, mark, unmark, write_all
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import refused
 
 OLD, NEW = 0x10AB, 0x20CD

@@ -17,8 +17,8 @@ from fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import OperationGivenUp
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import Mount, Mounter
 from tests.fuse.namespace import Namespace, new_core
 from tests.fuse.test_unreported import content_file, crash

@@ -8,8 +8,8 @@ from fuse_client.contents import ContentStore
 from fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.errors import OperationRefused
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
 from tests.fuse.namespace import new_core
 
 USER = SimpleNamespace(uid=0, gid=0, pid=1)

@@ -15,7 +15,7 @@ import trio
 
 from fuse_client.mount import MountOptions, _device_descriptors, serve
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import is_mounted, refused
 from tests.fuse.namespace import new_core
 

@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import refused
 
 STRICT = ("attr_timeout=0", "entry_timeout=0")

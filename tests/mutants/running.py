@@ -21,6 +21,7 @@ import pytest_trio.plugin
 import server.service
 import tests.protocol.scripted
 from tests.mutants.mutant import Mutant
+from tests.mutants.patching import PatchPointMoved
 from tests.simulation.runner import run
 from tests.simulation.world import Plan
 
@@ -117,7 +118,7 @@ def _report(pipe: Connection, work: Callable[..., Found | None], arguments: tupl
     try:
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
             pipe.send(work(*arguments))
-    except Exception as error:  # must not pass for a mutant that is dead
+    except (Exception, PatchPointMoved) as error:  # must not pass for a mutant that is dead
         pipe.send(MutantFailed(f"{type(error).__name__}: {error}\n{said.getvalue()[-2_000:]}"))
 
 
@@ -151,6 +152,8 @@ def _run_tests(mutant: Mutant) -> Found | None:
     for plugin in NEEDLESS:
         arguments += ["-p", f"no:{plugin}"]
     code = pytest.main([*arguments, f"--rootdir={ROOT}", *_absolute(mutant.killers)], plugins=[seen])
+    if seen.found is not None and PatchPointMoved.__name__ in seen.found[1]:
+        raise MutantFailed(seen.found[1])
     if seen.found is None and seen.not_set_up is not None:
         raise MutantFailed(": ".join(("set-up failed", *seen.not_set_up)))
     if seen.found is None and (code != pytest.ExitCode.OK or not seen.passed):

@@ -10,8 +10,8 @@ from qunfs.cluster import Cluster
 from qunfs.net.frames import frame_header
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
-from qunfs.protocol.errors import LocalError, MalformedMessage
-from qunfs.protocol.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from tests.net.conftest import shake_hands
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from qunfs.net.limits import NetworkLimits
-from qunfs.protocol.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from server.turns import Turns
 
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max

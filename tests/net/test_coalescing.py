@@ -10,8 +10,8 @@ import trio
 from qunfs.driver.client import QuClient
 from qunfs.net.tls import TlsChannel
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import Client, Completion
-from qunfs.protocol.operation import Call
+from qunfs.protocol.client.state_machine import Client, Completion
+from qunfs.protocol.model.operation import Call
 
 TASKS, ROUNDS = 8, 50
 
@@ -32,6 +32,8 @@ class Echoes:
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
         self.completions.append(Completion(int(payload), result=b"", error=None))
+
+    take_output = Client.take_output
 
     def overdue(self, before: float) -> list[float]:
         return []

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from qunfs.net.frames import FrameDecoder, frame_header
-from qunfs.protocol.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 FRAME_MAX = 200
 

@@ -17,8 +17,8 @@ from qunfs.net.handshake import _LOCAL_GREETING, _PLAIN
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.local import NAME, LocalListener, call_locally, is_trusted
 from qunfs.net.tls import TlsChannel, TlsIdentity, make_contexts
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from tests.net.conftest import received_now, shake_hands
 
 SOMEBODY = 12345

@@ -15,8 +15,8 @@ from qunfs.net import reactor as reactor_module
 from qunfs.net.connection import send_each
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tls import Peer, TlsChannel
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max
 

@@ -7,7 +7,7 @@ import pytest
 
 from qunfs.cluster import Cluster
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def _without(cluster: Cluster, name: str) -> PeerDirectory:

@@ -1,8 +1,8 @@
 """What the log says of operations that wait for servers."""
 
 from qunfs.driver.client import no_quorum
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
 
 def test_too_few_servers() -> None:

@@ -8,7 +8,7 @@ from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.support.local_qu import START_NS, LocalQu
 
 N = 6

@@ -13,7 +13,7 @@ from qunfs.nfs.types import (
     nfsstat3,
     sattr3,
 )
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.nfs.conftest import ALICE, BOB, CAROL, ROOT_USER
 from tests.support.local_qu import START_NS
 

@@ -6,7 +6,7 @@ import trio
 
 from qunfs.nfs.calls import ATTEMPTS, Reply
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
-from qunfs.protocol.operation import Answer
+from qunfs.protocol.model.operation import Answer
 from tests.nfs.conftest import ALICE, ROOT_USER
 from tests.nfs.tree import check_tree
 

@@ -27,8 +27,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.objects.state import unpack_entry, unpack_header
-from qunfs.protocol.execution import Code
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Code, Credentials
 from tests.nfs.reference import Reference
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu

@@ -8,7 +8,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.nfs.conftest import ROOT_USER, N
 from tests.support.local_qu import START_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu

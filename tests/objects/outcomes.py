@@ -16,9 +16,9 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.state import unpack_attributes, unpack_header
-from qunfs.protocol.execution import Execution, run_query, run_update
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Credentials, MethodClass, Operation
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Credentials, MethodClass, Operation
+from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.local_qu import START_NS, State
 
 COUNTER = 900

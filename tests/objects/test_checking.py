@@ -11,8 +11,8 @@ from qunfs.objects.checking import MENDS_MAX
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.objects.state import cookie_key, cookie_of, pack_entry, unpack_entry, unpack_header
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 from tests.nfs.conftest import House, house_on
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu

@@ -3,7 +3,7 @@ import pytest
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
-from qunfs.protocol.operation import Call, Credentials
+from qunfs.protocol.model.operation import Call, Credentials
 from tests.support.local_qu import START_NS, LocalQu
 
 NOBODY = Credentials(65534, 65534)

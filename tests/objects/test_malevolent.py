@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
-from qunfs.protocol.execution import TYPE_KEY, Code, run_query, run_update
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Call, Credentials, MethodClass, Operation
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import TYPE_KEY, Call, Code, Credentials, MethodClass, Operation
+from qunfs.protocol.replica.execution import run_query, run_update
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu, State
 

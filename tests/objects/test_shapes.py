@@ -12,8 +12,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.codes import STORE_BYTES
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import Attributes, DirectoryHeader, unpack_attributes, unpack_header
-from qunfs.protocol.execution import Code
-from qunfs.protocol.operation import VOID
+from qunfs.protocol.model.operation import VOID, Code
 from tests.objects import outcomes
 from tests.objects.outcomes import ARGUMENTS, COUNTER, NESTED, NUMBERS, PEOPLE, Tree
 

@@ -8,12 +8,12 @@ from typing import Final
 import msgpack
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator, column
-from qunfs.protocol.classify import Request, RequestRefused, setup
-from qunfs.protocol.client import Client
-from qunfs.protocol.history import ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.messages import (
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.model.classify import Request, RequestRefused, setup
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.messages import (
     HEADER,
     AskTurns,
     ClockReply,
@@ -23,12 +23,12 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import Call, Credentials, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import QuorumSystem, mask_of, servers_of, threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of, threshold
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.clock import Clock
 
 FOUGHT_FOR: Final = 6000

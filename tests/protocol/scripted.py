@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Any, TypeVar
 
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import MAC_BYTES, Authenticator, column
-from qunfs.protocol.classify import Request
-from qunfs.protocol.client import Client
-from qunfs.protocol.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, column
+from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     Adopt,
     Culled,
     Query,
@@ -26,12 +26,12 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import Call, Credentials, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import mask_of, servers_of, threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import mask_of, servers_of, threshold
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 from tests.simulation.oracles import Oracles

@@ -4,14 +4,14 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from random import Random
 
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.client import Client
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import Call
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import QuorumSystem
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.scripted import CREDENTIALS, RIGHTS
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import LEDGER, SIMULATED, pack

@@ -6,13 +6,14 @@ the script's.
 
 from collections.abc import Mapping, Sequence
 
-from qunfs.protocol.authenticator import column
-from qunfs.protocol.classify import classify, proven
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory
-from qunfs.protocol.history_cache import HistoryCache, history_set
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.client.history_cache import HistoryCache, history_set
+from qunfs.protocol.client.repair_plan import Identity, Inline, Planner, Prepared, Repair
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.authenticator import column
+from qunfs.protocol.model.classify import classify, proven
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     Adopt,
     Query,
     QueryItem,
@@ -22,11 +23,9 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import Context, ObjectView, Operation, Registry
-from qunfs.protocol.planning import Identity, Inline, Planner, Prepared, Repair
-from qunfs.protocol.replica import Origin, Replica
-from qunfs.protocol.trust import Trust
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.model.operation import Code, Context, ObjectView, Operation, Registry
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.replica.state_machine import Origin, Replica
 from tests.protocol.scripted import CREDENTIALS, RIGHTS, Scripted
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import pack

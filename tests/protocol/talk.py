@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from random import Random
 
-from qunfs.protocol.client import BUFFERS, Client
-from qunfs.protocol.messages import Update
-from qunfs.protocol.operation import Call, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import BUFFERS, Client
+from qunfs.protocol.model.messages import Update
+from qunfs.protocol.model.operation import Call, Operation
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.scripted import CREDENTIALS, Scripted
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from qunfs.protocol.answering import (
+from qunfs.protocol.client.query_rule import (
     Agreed,
     Fresh,
     Named,
@@ -12,8 +12,7 @@ from qunfs.protocol.answering import (
     newest_established,
     newest_snapshot,
 )
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import (
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -23,7 +22,8 @@ from qunfs.protocol.history import (
     barrier,
     method,
 )
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.quorum import threshold
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741

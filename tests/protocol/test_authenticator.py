@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.protocol.authenticator import MAC_BYTES, Authenticator, column
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.quorum import servers_of
+from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, column
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.quorum import servers_of
 
 N, OBJ = 6, 77
 HISTORY = ReplicaHistory((ZERO, method(LogicalTimestamp(1, 0, 1, b"d" * 32), (OBJ, 78), (ZERO.lt, ZERO.lt))))

@@ -7,20 +7,20 @@ from typing import Any
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol import repairing
-from qunfs.protocol.admission import RepairRate
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.client import Client
-from qunfs.protocol.history import ZERO, Kind
-from qunfs.protocol.messages import HEADER, Adopt, AskTurns, Query, QueryItem, Status, Type, UpdateReply
-from qunfs.protocol.operation import Call
-from qunfs.protocol.planning import Identity, NeedObjects, Ready, Stuck
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.quorum_rpc import Phase
-from qunfs.protocol.replica import Origin, Send
-from qunfs.protocol.steps import Pause
-from qunfs.protocol.update_round import Outcome
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.client import repair as repairing
+from qunfs.protocol.client.context import Pause
+from qunfs.protocol.client.quorum_rpc import Phase
+from qunfs.protocol.client.repair_plan import Identity, NeedObjects, Ready, Stuck
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.update_round import Outcome
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.history import ZERO, Kind
+from qunfs.protocol.model.messages import HEADER, Adopt, AskTurns, Query, QueryItem, Status, Type, UpdateReply
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.admission import RepairRate
+from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.protocol.contention import _NOBODY, _NOTHING, _RIGHTS, FOUGHT_FOR, RIVAL, Site, Worker
 from tests.protocol.scripted import ISOLATED, A, Scripted
 
@@ -183,10 +183,10 @@ def test_a_client_waits_once_for_its_turn(then: Any, monkeypatch: pytest.MonkeyP
         def method_views(self, *_: object) -> None:
             return None
 
-    means = Worker(Site(), 1).client._means
-    means.planner = Planner()  # type: ignore[assignment]
+    context = Worker(Site(), 1).client._context
+    context.planner = Planner()  # type: ignore[assignment]
     monkeypatch.setattr(repairing, "adopt", put_off)
-    pauses = [step.seconds for step in repairing.repair(means, (A,), A) if isinstance(step, Pause)]
+    pauses = [step.seconds for step in repairing.repair(context, (A,), A) if isinstance(step, Pause)]
     assert pauses.count(0.9) == 1
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from qunfs.protocol.classify import (
+from qunfs.protocol.model.classify import (
     Proof,
     Request,
     RequestRefused,
@@ -18,7 +18,7 @@ from qunfs.protocol.classify import (
     setup_unanimous,
     unanimous,
 )
-from qunfs.protocol.history import (
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -30,8 +30,8 @@ from qunfs.protocol.history import (
     copy,
     method,
 )
-from qunfs.protocol.operation import Credentials, Operation
-from qunfs.protocol.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.operation import Credentials, Operation
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741

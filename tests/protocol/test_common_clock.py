@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from qunfs.protocol.common_clock import CommonClock
-from qunfs.protocol.quorum import QuorumSystem, threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
+from qunfs.protocol.replica.common_clock import CommonClock
 
 WALL_NS = 1_700_000_000 * 10**9
 

@@ -7,10 +7,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from qunfs.protocol.history import Kind
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Status
-from qunfs.protocol.replica import Replica
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Status
+from qunfs.protocol.replica.state_machine import Replica
 from server.disk_rows import DiskRows
 from tests.protocol import scripted
 from tests.protocol.scripted import RIGHTS, A, B, Scripted

@@ -2,20 +2,28 @@
 
 import pytest
 
-from qunfs.protocol.evidence import Evidence, Finding, Ground, is_vouched_for
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.history_cache import HistoryCache
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import HEADER, QueryReply, QueryResult, Shown, Status, SyncReply, UpdateReply
-from qunfs.protocol.operation import Call, Operation
-from qunfs.protocol.querying import Item, QueryRound
-from qunfs.protocol.quorum import servers_of, threshold
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.sync import Synchroniser, rows_digest
-from qunfs.protocol.trust import Trust
-from qunfs.protocol.update_round import Outcome, UpdateRound
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.query_round import Item, QueryRound
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.update_round import Outcome, UpdateRound
+from qunfs.protocol.model.evidence import Evidence, Finding, Ground, is_vouched_for
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
+    HEADER,
+    QueryReply,
+    QueryResult,
+    Shown,
+    Status,
+    SyncReply,
+    UpdateReply,
+    rows_digest,
+)
+from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.quorum import servers_of, threshold
+from qunfs.protocol.replica.object_sync import Synchroniser
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import CREDENTIALS, A, B, Scripted
 from tests.protocol.test_rules_client import RECORD, RIVAL, TAKEN, Round, _client
 from tests.simulation.objects import LEDGER, SIMULATED, pack
@@ -99,7 +107,7 @@ def _reply(status: Status, answer: bytes, code: Code = Code.OK, history: Replica
 
 
 def _contradicted(*replies: UpdateReply, name: str = "METHOD") -> int:
-    update_round: UpdateRound = Round(name, _client()._means, RECORD, A, False)
+    update_round: UpdateRound = Round(name, _client()._context, RECORD, A, False)
     for server, reply in enumerate(replies):
         update_round.take_untrusted(server, reply.pack(0), Q.n)
     return update_round.contradicted(Outcome(True, Code.OK, b"right"))

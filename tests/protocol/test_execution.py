@@ -4,13 +4,13 @@ from collections.abc import Sequence
 
 import pytest
 
-from qunfs.protocol.execution import Code, Execution, run_query, run_update
-from qunfs.protocol.history import Kind, LogicalTimestamp
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Status
-from qunfs.protocol.operation import Method, Operation
-from qunfs.protocol.store import MemoryRows, Overlay
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.history import Kind, LogicalTimestamp
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Status
+from qunfs.protocol.model.operation import Code, Method, Operation
+from qunfs.protocol.replica.execution import Execution, run_query, run_update
+from qunfs.protocol.store.interface import MemoryRows, Overlay
+from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import CREDENTIALS, A, B, Scripted, altered
 from tests.simulation.objects import SIMULATED, pack, unpack
 

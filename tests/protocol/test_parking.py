@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from qunfs.protocol.history import ZERO
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.parking import Parking
+from qunfs.protocol.model.history import ZERO
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.replica.parking import Parking
 
 KEYS = [(obj, ZERO.lt, None) for obj in range(3)]
 

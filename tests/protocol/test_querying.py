@@ -3,10 +3,14 @@
 from dataclasses import replace
 from random import Random
 
-from qunfs.protocol.client import Client
-from qunfs.protocol.execution import Code
-from qunfs.protocol.fetching import _fetch
-from qunfs.protocol.history import (
+from qunfs.protocol.client.context import Queue
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.query import _fetch
+from qunfs.protocol.client.query_round import Item, QueryRound, answer_digest
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
@@ -15,15 +19,10 @@ from qunfs.protocol.history import (
     ReplicaHistory,
     method,
 )
-from qunfs.protocol.history_cache import HistoryCache
-from qunfs.protocol.messages import Query, QueryReply, QueryResult, Shown
-from qunfs.protocol.operation import Call, Operation
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.querying import Item, QueryRound, answer_digest
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.steps import Queue
-from qunfs.protocol.trust import Trust
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
+from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import CREDENTIALS, Scripted
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 
@@ -111,7 +110,7 @@ def test_a_query_that_wants_all_answers_whole_is_repaired_too() -> None:
     """The long answer was a lie; before everybody was asked for it a partial update had taken the quorum away."""
     client = Client(Identity(1, bytes(16)), threshold(1), SIMULATED, Random(1).random)
     item = _item()
-    steps = _fetch(client._means, [item])
+    steps = _fetch(client._context, [item])
     lied = next(steps)
     assert isinstance(lied, QueryRound)
     assert _judged(lied, {0: b"a lie", **dict.fromkeys(range(1, 6), answer_digest(LONG))}) is None

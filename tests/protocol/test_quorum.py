@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.quorum import QuorumSystem, ThresholdQuorums, mask_of, servers_of, threshold
-from qunfs.protocol.recursive_quorum import RecursiveThresholdQuorums, recursive_threshold
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of, servers_of, threshold
+from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums, recursive_threshold
 
 SMALL = [(0, 0, None), (0, 1, None), (1, 1, None), (1, 1, 7), (1, 1, 8), (0, 2, None), (1, 2, None), (2, 2, None)]
 """b, t and n of thresholds."""

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.protocol.recent import Recent
+from qunfs.protocol.model.recent_cache import Recent
 
 KEPT = 4
 

@@ -5,15 +5,24 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.history import ZERO, Kind
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import HEADER, Roll, RollReply, Status, StatusQuery, StatusReply, Type, join_reply
-from qunfs.protocol.packing import pack
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.store import Listed
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import ZERO, Kind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
+    HEADER,
+    Listed,
+    Roll,
+    RollReply,
+    Status,
+    StatusQuery,
+    StatusReply,
+    Type,
+    join_reply,
+)
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.scripted import RIGHTS, A, B, Scripted
 from tests.simulation.clock import WALL_ORIGIN_NS
 

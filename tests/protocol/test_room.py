@@ -8,10 +8,10 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Credentials
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.room import Room, Shortage
-from qunfs.protocol.steps import Means
+from qunfs.protocol.client.context import ClientContext
+from qunfs.protocol.model.disk_space import Room, Shortage
+from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.quorum import threshold
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 USER = Credentials(0, 0)
@@ -79,14 +79,14 @@ async def test_what_some_took_and_others_refused_is_settled(full: int, monkeypat
     house = House()
     assert await house.mkdir(b"old") is OK
     house.fill(*range(full), room=Room.LOW, tell=False)
-    back_off = Means.backoff
+    back_off = ClientContext.backoff
 
-    def hear_first(means: Means, *arguments: int) -> object:
+    def hear_first(context: ClientContext, *arguments: int) -> object:
         for server in range(6):
             house.tell(server)
-        return back_off(means, *arguments)
+        return back_off(context, *arguments)
 
-    monkeypatch.setattr(Means, "backoff", hear_first)
+    monkeypatch.setattr(ClientContext, "backoff", hear_first)
     status = await house.mkdir(b"new")
     assert status is (OK if full < 4 else NOSPC), "three that have taken it are enough to repair it"
     assert await house.is_there(b"new") is (status is OK)

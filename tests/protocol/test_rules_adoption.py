@@ -5,8 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.protocol.admission import RepairRate
-from qunfs.protocol.history import (
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_TIMESTAMP,
     Candidate,
@@ -16,14 +15,15 @@ from qunfs.protocol.history import (
     barrier,
     method,
 )
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Adopt, Status, Sync, SyncReply, Vouch, VouchReply
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.sync import ANSWER_WAIT_S, Rows, Synchroniser, answer_sync, rows_digest
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Adopt, Status, Sync, SyncReply, Vouch, VouchReply, rows_digest
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.admission import RepairRate
+from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, Rows, Synchroniser, answer_sync
+from qunfs.protocol.replica.state_machine import Origin, Send
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B, Scripted
 
 QUORUM = range(5)

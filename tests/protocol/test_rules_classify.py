@@ -2,9 +2,9 @@
 
 import pytest
 
-from qunfs.protocol.classify import Proof, Request, RequestRefused, classify, proven, setup
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.history import (
+from qunfs.protocol.model.classify import Proof, Request, RequestRefused, classify, proven, setup
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -16,8 +16,8 @@ from qunfs.protocol.history import (
     copy,
     method,
 )
-from qunfs.protocol.operation import Credentials, Operation
-from qunfs.protocol.quorum import ThresholdQuorums, threshold
+from qunfs.protocol.model.operation import Credentials, Operation
+from qunfs.protocol.model.quorum import ThresholdQuorums, threshold
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741

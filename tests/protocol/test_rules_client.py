@@ -4,16 +4,15 @@ from random import Random
 
 import pytest
 
-from qunfs.protocol.client import BUFFERS, Client
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
-from qunfs.protocol.history_cache import HistoryCache, to_claim
-from qunfs.protocol.messages import Culled, Shown, Status, UpdateReply
-from qunfs.protocol.operation import Credentials, Operation
-from qunfs.protocol.planning import Identity, Planner
-from qunfs.protocol.quorum import servers_of, threshold
-from qunfs.protocol.trust import Trust
-from qunfs.protocol.update_round import Outcome, UpdateRound, _note_complaints
+from qunfs.protocol.client.history_cache import HistoryCache, to_claim
+from qunfs.protocol.client.repair_plan import Identity, Planner
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.state_machine import BUFFERS, Client
+from qunfs.protocol.client.update_round import Outcome, UpdateRound, _note_complaints
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.messages import Culled, Shown, Status, UpdateReply
+from qunfs.protocol.model.operation import Code, Credentials, Operation
+from qunfs.protocol.model.quorum import servers_of, threshold
 from tests.protocol.scripted import A, B, C, Scripted
 from tests.protocol.talk import Talk
 from tests.simulation.objects import LEDGER, SIMULATED, pack, unpack
@@ -46,7 +45,7 @@ FAIL = UpdateReply(Status.FAIL, histories=(Shown(RIVAL, b""),))
 
 
 def _judged(*replies: UpdateReply, name: str = Kind.METHOD.name) -> Outcome | None:
-    update_round = Round(name, _client()._means, RECORD, A, False)
+    update_round = Round(name, _client()._context, RECORD, A, False)
     for server, reply in enumerate(replies):
         update_round.take_untrusted(server, reply.pack(0), Q.n)
     update_round.note_new()
@@ -188,7 +187,7 @@ def test_silent_servers_are_asked_again_and_others_too(talk: Talk) -> None:
 @pytest.mark.pure
 def test_who_says_nothing_is_not_waited_for_when_all_are_asked(talk: Talk) -> None:
     """A quorum has replied, which settles nothing: the last one has half as long again to reply, at least 10 ms."""
-    asked = Round(Kind.BARRIER.name, talk.client._means, RECORD, A, True)
+    asked = Round(Kind.BARRIER.name, talk.client._context, RECORD, A, True)
     began = talk.world.now
     talk.client.rpc.start(asked, began)
     for server in range(5):
@@ -205,7 +204,7 @@ def test_who_says_nothing_is_not_waited_for_when_all_are_asked(talk: Talk) -> No
 def test_a_history_with_a_bad_mac_is_forgotten() -> None:
     """A liar could lock it in behind "unchanged" replies; and its issuer is suspected, as is who says so."""
     client = _complained_to(Culled(A, 3, False), Culled(A, 3, False), Culled(A, 0, False), Culled(A, 77, False))
-    trust, cache = client._trust, client._means.cache
+    trust, cache = client._trust, client._context.cache
     assert sorted(cache.histories(A)) == [0, 1, 2, 4, 5], "but not what the reporter says of itself"
     assert trust.suspicion == {0: 1, 3: 1}
     assert trust.preference(A).to_show[-1] == 3
@@ -216,7 +215,7 @@ def test_a_history_with_a_bad_mac_is_forgotten() -> None:
 def test_a_time_that_is_too_late_for_a_server_is_held_against_nobody() -> None:
     """Clocks differ; the history is held as before, for its MACs are sound."""
     client = _complained_to(*[Culled(A, server, True) for server in range(1, 6)])
-    assert sorted(client._means.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
+    assert sorted(client._context.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
     assert client._trust.suspicion == {}
     assert not client._trust._reporters
     assert client.findings() == []
@@ -228,17 +227,17 @@ def test_what_keeps_nothing_from_being_done_is_noted_all_the_same() -> None:
     client = _complained_to(Culled(A, 3, False), Culled(A, 4, True), done=True)
     assert [(f.server, f.others) for f in client.findings()] == [(0, (3,)), (3, (0,))]
     assert client._trust.suspicion == {}
-    assert sorted(client._means.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
+    assert sorted(client._context.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
 
 
 def _complained_to(*culled: Culled, done: bool = False) -> Client:
     """A client that holds histories of all servers, and was told this by server 0."""
     client = _client()
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
-    client._means.cache.note((A,), (Shown(TAKEN, b"?"),), 0b111111, vectors)
-    phase = Round("METHOD", client._means, RECORD, A, False)
+    client._context.cache.note((A,), (Shown(TAKEN, b"?"),), 0b111111, vectors)
+    phase = Round("METHOD", client._context, RECORD, A, False)
     phase.take_untrusted(0, UpdateReply(Status.CULLED, culled=culled).pack(0), Q.n)
-    _note_complaints(client._means, phase, done)
+    _note_complaints(client._context, phase, done)
     return client
 
 

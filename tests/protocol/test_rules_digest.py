@@ -1,8 +1,16 @@
 """Compact timestamps (section 3.5): whatever a request consists of, another one of it is another timestamp."""
 
-from qunfs.protocol.classify import Request, _digest
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, ObjectHistorySet, ReplicaHistory, method
-from qunfs.protocol.operation import Credentials, Operation
+from qunfs.protocol.model.classify import Request, _digest
+from qunfs.protocol.model.history import (
+    ZERO,
+    ZERO_HISTORY,
+    Kind,
+    LogicalTimestamp,
+    ObjectHistorySet,
+    ReplicaHistory,
+    method,
+)
+from qunfs.protocol.model.operation import Credentials, Operation
 from tests.protocol.scripted import altered
 
 OBJ = 7

@@ -9,11 +9,12 @@ from random import Random
 
 import pytest
 
-from qunfs.protocol.answering import Fresh, agreement, newest_established, unanimous_answer
-from qunfs.protocol.classify import Request, RequestRefused, classify, proven, setup
-from qunfs.protocol.client import Client
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import (
+from qunfs.protocol.client.query_rule import Fresh, agreement, newest_established, unanimous_answer
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.update_round import Outcome, UpdateRound
+from qunfs.protocol.model.classify import Request, RequestRefused, classify, proven, setup
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -24,11 +25,10 @@ from qunfs.protocol.history import (
     barrier,
     method,
 )
-from qunfs.protocol.messages import Shown, Status, UpdateReply
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import mask_of
-from qunfs.protocol.recursive_quorum import recursive_threshold
-from qunfs.protocol.update_round import Outcome, UpdateRound
+from qunfs.protocol.model.messages import Shown, Status, UpdateReply
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.objects import SIMULATED
 
 SITES = recursive_threshold([(1, 1), (0, 1)])
@@ -129,7 +129,7 @@ def test_an_update_is_done_at_a_quorum_of_sites() -> None:
     client = Client(Identity(1, bytes(16)), SITES, SIMULATED, Random(1).random)
     accepted = UpdateReply(Status.ACCEPTED, Code.OK, b"answer", (Shown(WITH_ONE, b""),))
     for servers, outcome in ((FOUR_SITES, None), (VIEW, Outcome(True, Code.OK, b"answer"))):
-        update_round = Round("METHOD", client._means, ONE, O, False)
+        update_round = Round("METHOD", client._context, ONE, O, False)
         for server in servers:
             update_round.take_untrusted(server, accepted.pack(0), SITES.n)
         update_round.note_new()

@@ -7,16 +7,24 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.beginning import Beginning, Outdated, Stage
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
-from qunfs.protocol.life import LIFE_STEP, Life, count_of, life_after, start_after
-from qunfs.protocol.lives import Lives
-from qunfs.protocol.messages import BeginReply, LivesReply, RecallReply
-from qunfs.protocol.quorum import QuorumSystem, threshold
-from qunfs.protocol.renewals import Renewals
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.client.server_lives import Renewals
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.history import (
+    ZERO,
+    ZERO_HISTORY,
+    Candidate,
+    LogicalTimestamp,
+    ReplicaHistory,
+    barrier,
+    method,
+)
+from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, Life, count_of, life_after, start_after
+from qunfs.protocol.replica.lives import Lives
+from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B
 
 WALL_NS = 1_700_000_000 * 10**9

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.protocol.errors import StorageError
-from qunfs.protocol.replica import Origin, Send
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.replica.state_machine import Origin, Send
 from server.service import Service
 
 pytestmark = pytest.mark.pure

@@ -2,14 +2,14 @@
 
 from collections.abc import Mapping, Sequence
 
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.history import ZERO, Candidate, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
-from qunfs.protocol.history_cache import HistoryCache
-from qunfs.protocol.messages import Shown
-from qunfs.protocol.operation import Operation
-from qunfs.protocol.planning import Identity, Inline, NeedObjects, Plan, Planner, Ready, Repair
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.trust import Trust
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.repair_plan import Identity, Inline, NeedObjects, Plan, Planner, Ready, Repair
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.history import ZERO, Candidate, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.messages import Shown
+from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import CREDENTIALS, A, B
 from tests.simulation.objects import LEDGER, pack
 

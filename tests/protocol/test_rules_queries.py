@@ -1,6 +1,8 @@
 """The query and snapshot rules (docs/protocol.md), where no other test needs one of them alone."""
 
-from qunfs.protocol.answering import (
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.query_round import Item, QueryRound
+from qunfs.protocol.client.query_rule import (
     Agreed,
     Fresh,
     Unsettled,
@@ -9,8 +11,8 @@ from qunfs.protocol.answering import (
     newest_snapshot,
     unanimous_answer,
 )
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import (
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -20,12 +22,9 @@ from qunfs.protocol.history import (
     copy,
     method,
 )
-from qunfs.protocol.history_cache import HistoryCache
-from qunfs.protocol.messages import QueryReply, QueryResult, Shown
-from qunfs.protocol.operation import Call, Operation
-from qunfs.protocol.querying import Item, QueryRound
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.trust import Trust
+from qunfs.protocol.model.messages import QueryReply, QueryResult, Shown
+from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import CREDENTIALS
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 

@@ -4,17 +4,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.protocol.answering import Agreed, Fresh, judge, newest_snapshot, unanimous_answer
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ZERO_HISTORY, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.history_cache import HistoryCache
-from qunfs.protocol.messages import Shown, Status, UpdateReply
-from qunfs.protocol.planning import Identity, Planner
-from qunfs.protocol.quorum import servers_of, threshold
-from qunfs.protocol.quorum_rpc import Alike, Phase
-from qunfs.protocol.trust import Trust
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.query_rule import Agreed, Fresh, judge, newest_snapshot, unanimous_answer
+from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.repair_plan import Identity, Planner
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.history import ZERO_HISTORY, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.messages import Shown, Status, UpdateReply
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import servers_of, threshold
 from tests.protocol.strategies import OBJ, histories, timestamps
 
 Q = threshold(1)
@@ -109,7 +109,7 @@ class _Sink(Phase):
     def message(self, _server: int) -> bytes:
         return b""
 
-    def note(self, alike: Alike, servers: int) -> None:
+    def note(self, alike: MatchingReplies, servers: int) -> None:
         assert alike.servers & servers == servers != 0
         assert not alike.noted & servers
 

@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.protocol.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, method
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import Sync, SyncReply, Vouch, VouchReply
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.sync import ANSWER_WAIT_S, GIVE_UP_S, Finished, Rows, Synchroniser, answer_sync, rows_digest
-from qunfs.protocol.versions import VersionStore
-from qunfs.protocol.wire import parse_to_server_untrusted
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, method
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, GIVE_UP_S, Finished, Rows, Synchroniser, answer_sync
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 
 OBJ = 7
 OTHER, THIRD = 8, 9

@@ -5,7 +5,7 @@ The transcript is ``golden/table1.txt``.  What differs from the printed table ha
 
 from collections.abc import Callable
 
-from qunfs.protocol.planning import Inline, Prepared, Repair
+from qunfs.protocol.client.repair_plan import Inline, Prepared, Repair
 from tests.protocol.table import Person, Table, pair
 
 HEADER = """\

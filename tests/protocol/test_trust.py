@@ -2,11 +2,11 @@
 
 from itertools import pairwise
 
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.history import ZERO_HISTORY, Kind
-from qunfs.protocol.messages import Shown
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.trust import Trust
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind
+from qunfs.protocol.model.messages import Shown
+from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import LIAR, A, B, Scripted
 
 
@@ -107,7 +107,7 @@ def test_a_client_shows_a_server_again_that_was_replaced() -> None:
         client.connected(server, world.now)
     world.refused_append(client, B)
     assert client._trust.left_out(LIAR)
-    cache = client._means.cache
+    cache = client._context.cache
     cache.note((A,), (Shown(ZERO_HISTORY, b"?"),), 1 << LIAR, {LIAR: bytes(MAC_BYTES * world.quorums.n)})
     world.bad_macs_for = frozenset()
     client.disconnected(LIAR, world.now)

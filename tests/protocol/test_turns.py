@@ -6,15 +6,15 @@ from itertools import pairwise
 
 import pytest
 
-from qunfs.protocol import turns
-from qunfs.protocol.contending import got_on, lost
-from qunfs.protocol.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, barrier
-from qunfs.protocol.messages import AskTurns, Status, Type, UpdateReply
-from qunfs.protocol.planning import Inline
-from qunfs.protocol.quorum_rpc import Alike
-from qunfs.protocol.replica import Origin
-from qunfs.protocol.turns import SLOT_S, Turns
-from qunfs.protocol.update_round import _Adoption, _note_complaints
+from qunfs.protocol.client.contention import got_on, lost
+from qunfs.protocol.client.quorum_rpc import MatchingReplies
+from qunfs.protocol.client.repair_plan import Inline
+from qunfs.protocol.client.update_round import _Adoption, _note_complaints
+from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, barrier
+from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
+from qunfs.protocol.replica import turns
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.replica.turns import SLOT_S, Turns
 from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, Rival, Site, Worker
 
 A, B = 500, 501
@@ -153,22 +153,22 @@ def test_who_says_that_it_takes_its_turn_has_it() -> None:
 @pytest.mark.parametrize("between", [8, 4])
 def test_who_loses_again_and_again_asks_for_turns(between: int) -> None:
     """Though it is let through now and then."""
-    means = Worker(Site(), 1).client._means
+    context = Worker(Site(), 1).client._context
     for _ in range(8):
         for _ in range(between):
-            lost(means, (A,))
-        got_on(means, (A,))
-    assert means.counters["turns asked for"] > 0
+            lost(context, (A,))
+        got_on(context, (A,))
+    assert context.counters["turns asked for"] > 0
 
 
 def test_who_meets_others_now_and_then_asks_for_nothing() -> None:
-    means = Worker(Site(), 1).client._means
+    context = Worker(Site(), 1).client._context
     for losses in (2, 3, 5, 0, 1, 7, 2, 1) * 10:
         for _ in range(losses):
-            lost(means, (A,))
-        got_on(means, (A,))
-        got_on(means, (A,))
-    assert means.counters["turns asked for"] == 0
+            lost(context, (A,))
+        got_on(context, (A,))
+        got_on(context, (A,))
+    assert context.counters["turns asked for"] == 0
 
 
 def test_a_client_has_a_few_objects_go_by_turns_and_not_for_long() -> None:
@@ -188,9 +188,9 @@ def test_a_client_has_a_few_objects_go_by_turns_and_not_for_long() -> None:
 
 def test_a_liar_does_not_say_how_long_to_wait() -> None:
     """One correct replica puts the client off for a moment, and a liar for as long as it can."""
-    phase = _Adoption(Worker(Site(), 1).client._means, Inline(BEGUN, 0), FOUGHT_FOR, True)
+    phase = _Adoption(Worker(Site(), 1).client._context, Inline(BEGUN, 0), FOUGHT_FOR, True)
     for server, wait in enumerate((b"999999999", b"50000")):
-        alike = Alike(b"", UpdateReply(Status.BUSY, answer=wait), 0)
+        alike = MatchingReplies(b"", UpdateReply(Status.BUSY, answer=wait), 0)
         alike.servers = 1 << server
         phase.alike.append(alike)
     assert phase.turn() == 0.05
@@ -198,17 +198,17 @@ def test_a_liar_does_not_say_how_long_to_wait() -> None:
 
 def test_whoever_has_the_turn_refuses_nothing() -> None:
     """A client does without server 0, which has lied; that it is put off is no reason to do without another."""
-    means = Worker(Site(), 1).client._means
-    means.trust.accuse(0, 5)
-    means.trust.refused(0, 1)
-    means.trust.reconsider()
+    context = Worker(Site(), 1).client._context
+    context.trust.accuse(0, 5)
+    context.trust.refused(0, 1)
+    context.trust.reconsider()
     for status in (Status.BUSY, Status.FAIL) * 10:
-        phase = _Adoption(means, Inline(BEGUN, 0), FOUGHT_FOR, True)
-        alike = Alike(b"", UpdateReply(status, answer=b"1000"), 0)
+        phase = _Adoption(context, Inline(BEGUN, 0), FOUGHT_FOR, True)
+        alike = MatchingReplies(b"", UpdateReply(status, answer=b"1000"), 0)
         phase.alike, phase.asked, phase.replied = [alike], dict.fromkeys(range(6), 0.0), 0b111110
         alike.servers = phase.replied
-        _note_complaints(means, phase, False)
-        assert [server for server in range(6) if means.trust.left_out(server)] == [0]
+        _note_complaints(context, phase, False)
+        assert [server for server in range(6) if context.trust.left_out(server)] == [0]
 
 
 # ---- over a network

@@ -9,14 +9,21 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from qunfs.protocol import operation
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.classify import OUTLINE, SHOWN, Request, _digest
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, ObjectHistorySet, ReplicaHistory, method
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.messages import (
+from qunfs.protocol.model import operation
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.classify import OUTLINE, SHOWN, Request, _digest
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import (
+    ZERO,
+    ZERO_HISTORY,
+    Kind,
+    LogicalTimestamp,
+    ObjectHistorySet,
+    ReplicaHistory,
+    method,
+)
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
     BODY_HEADER,
     HEADER,
     Adopt,
@@ -25,6 +32,7 @@ from qunfs.protocol.messages import (
     ClockReply,
     Culled,
     Followed,
+    Listed,
     Query,
     QueryItem,
     QueryReply,
@@ -48,9 +56,8 @@ from qunfs.protocol.messages import (
     pack_update,
     pack_update_body,
 )
-from qunfs.protocol.operation import Credentials, Operation, parse_operation_untrusted
-from qunfs.protocol.store import Listed
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.operation import Code, Credentials, Operation, parse_operation_untrusted
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from tests.protocol.scripted import altered
 
 N = 6

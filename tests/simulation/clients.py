@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from qunfs.protocol.client import Client, Completion
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.planning import Identity
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client, Completion
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.operation import Call, Credentials
 from tests.simulation.journal import Done
 from tests.simulation.network import Address, Link
 from tests.simulation.objects import COUNTER, LEDGER, pack, unpack
@@ -132,7 +132,7 @@ class ClientNode:
     def _settle(self) -> None:
         """Send what is to be sent, hand out completions, and wake up in time."""
         while True:
-            outgoing, self.client.rpc.outgoing = self.client.rpc.outgoing, []
+            outgoing, completions = self.client.take_output()
             for server, payload in outgoing:
                 if self.world.chance_of("crash of client"):
                     self.world.client_crashed(self)
@@ -140,7 +140,6 @@ class ClientNode:
                 link = self._links.get(server)
                 if link is not None:
                     self.world.network.send(link, self, payload)
-            completions, self.client.completions = self.client.completions, []
             if not completions:
                 break
             for completion in completions:

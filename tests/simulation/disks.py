@@ -10,9 +10,9 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from qunfs.protocol.beginning import Outdated, Stage
-from qunfs.protocol.life import UNKNOWN
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.replica.life_numbers import UNKNOWN
+from qunfs.protocol.replica.startup import Outdated, Stage
+from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.life_liars import LifeLiar
 from tests.simulation.network import Link
 from tests.simulation.oracles import Violation

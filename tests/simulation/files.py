@@ -18,8 +18,8 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import RESERVED_MAX, ROOT, TOPOLOGY, is_directory
-from qunfs.protocol.client import Completion
-from qunfs.protocol.operation import Answer, Call, Credentials
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.simulation.clients import ClientNode
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
@@ -31,7 +31,7 @@ from tests.support.file_work import Drawn, TreeWork, make_tree
 from tests.support.local_qu import LocalQu
 
 if TYPE_CHECKING:
-    from qunfs.protocol.operation import QueryUpdate
+    from qunfs.protocol.model.operation import QueryUpdate
 
 CRED: Final = Credentials(0, 0)
 PREY: Final = 7

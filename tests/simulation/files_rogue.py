@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, Final
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import is_directory, new_id, type_of
-from qunfs.protocol.operation import Credentials, Operation
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Credentials, Operation
+from qunfs.protocol.model.packing import pack
 from tests.simulation.rogues import Rogue
 
 if TYPE_CHECKING:

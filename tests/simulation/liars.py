@@ -9,11 +9,10 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from bench.lies import damaged, mutated, objects_of, spoilt_rows
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.errors import QunfsError
-from qunfs.protocol.execution import Code
-from qunfs.protocol.history import ReplicaHistory
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.messages import (
     Adopt,
     Culled,
     Query,
@@ -31,9 +30,10 @@ from qunfs.protocol.messages import (
     Vouch,
     VouchReply,
 )
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.forgery import Forger
 from tests.simulation.network import Link
 from tests.simulation.servers import Server

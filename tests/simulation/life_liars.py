@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from qunfs.protocol.history import ZERO_HISTORY, ReplicaHistory
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory
+from qunfs.protocol.model.messages import (
     Begin,
     BeginReply,
     LivesReply,
@@ -12,7 +12,7 @@ from qunfs.protocol.messages import (
     Reply,
     ToServer,
 )
-from qunfs.protocol.replica import Origin, Send
+from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.simulation.liars import Liar
 
 WAYS: Final = ("lives", "own lives", "floods", "older", "recalls", "first", "nothing")

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING
 
-from qunfs.protocol.classify import Request, setup
-from qunfs.protocol.errors import QunfsError
-from qunfs.protocol.history import Candidate, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.messages import (
+from qunfs.protocol.model.classify import Request, setup
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.history import Candidate, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.messages import (
     HEADER,
     Adopt,
     AskTurns,
@@ -22,8 +22,8 @@ from qunfs.protocol.messages import (
     UpdateReply,
     Vouch,
 )
-from qunfs.protocol.quorum import servers_of
-from qunfs.protocol.wire import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.quorum import servers_of
 from tests.simulation.clock import Clock
 from tests.simulation.network import Address, Link, Network, Node, Weather
 from tests.simulation.trace import history, short

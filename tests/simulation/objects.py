@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgpack
 
 from qunfs.objects import REGISTRY as PRODUCTION
-from qunfs.protocol.operation import Context, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView, Registry
 
 LEDGER: Final = "ledger"
 COUNTER: Final = "counter"

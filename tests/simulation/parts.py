@@ -10,7 +10,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 ROOT: Final = Path(__file__).parents[2]
 JUDGED: Final = ("qunfs/protocol", "qunfs/objects")
@@ -31,7 +31,7 @@ class Parts:
 def code() -> str:
     """What tells one state of the judged code from another."""
     state = blake2b(digest_size=8)
-    for path in sorted(path for package in JUDGED for path in (ROOT / package).glob("*.py")):
+    for path in sorted(path for package in JUDGED for path in (ROOT / package).rglob("*.py")):
         state.update(path.name.encode() + b"\0" + path.read_bytes())
     return state.hexdigest()
 

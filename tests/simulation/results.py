@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import qunfs.native
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.simulation.campaign import FAULTS, GENERAL, Campaign
 from tests.simulation.parts import Parts, code, read, write
 from tests.simulation.runner import Workers, complaint, options

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from qunfs.protocol.history import Kind, ReplicaHistory
+from qunfs.protocol.model.history import Kind, ReplicaHistory
 from tests.simulation.moods import Mood
 from tests.simulation.rogues import Rogue
 

@@ -3,11 +3,11 @@
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.lies import damaged
-from qunfs.protocol.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
-from qunfs.protocol.messages import Culled, Query, Shown, Status, ToServer, Update, UpdateReply
-from qunfs.protocol.quorum import servers_of
-from qunfs.protocol.replica import Send
-from qunfs.protocol.wire import parse_reply_untrusted
+from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.messages import Culled, Query, Shown, Status, ToServer, Update, UpdateReply
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import servers_of
+from qunfs.protocol.replica.state_machine import Send
 from tests.simulation.forgery import under
 from tests.simulation.liars import Liar
 from tests.simulation.moods import Mood

@@ -9,7 +9,7 @@ from collections.abc import Container
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from qunfs.protocol.quorum import QuorumSystem
+from qunfs.protocol.model.quorum import QuorumSystem
 from tests.simulation.clients import ClientNode
 from tests.simulation.liars import Liar
 from tests.simulation.network import Address, Link, Network, Node, Weather

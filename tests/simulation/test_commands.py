@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 from tests.simulation import __main__ as command
 from tests.simulation import parts, results
 from tests.simulation.campaign import MODES, Campaign, in_turn

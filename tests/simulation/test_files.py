@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.operation import VOID, Context, Method, ObjectView, Registry
+from qunfs.protocol.model.operation import VOID, Context, Method, ObjectView, Registry
 from tests.simulation.files import FilesWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.runner import options, run

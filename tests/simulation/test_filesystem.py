@@ -17,7 +17,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.operation import Answer, Call, Credentials
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.simulation.linearizability import Operation, Verdict, check
 from tests.simulation.reference import filesystem
 from tests.support.file_work import FileWork, Procedure, TreeWork, make_tree

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.classify import Request, RequestRefused, setup
-from qunfs.protocol.history import (
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.classify import Request, RequestRefused, setup
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -22,8 +22,8 @@ from qunfs.protocol.history import (
     copy,
     method,
 )
-from qunfs.protocol.messages import Adopt, pack_update, pack_update_body
-from qunfs.protocol.quorum import threshold
+from qunfs.protocol.model.messages import Adopt, pack_update, pack_update_body
+from qunfs.protocol.model.quorum import threshold
 from tests.simulation.justified import Justification
 from tests.simulation.oracles import Oracles, Violation
 from tests.simulation.watched import HistoryChanged, VersionAdded

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from qunfs.protocol.history import Candidate, Kind, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ReplicaHistory
 from tests.simulation.watched import Change, HistoryChanged
 
 if TYPE_CHECKING:

@@ -4,15 +4,15 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.protocol.admission import Rights
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.history import LogicalTimestamp, ReplicaHistory
-from qunfs.protocol.limits import Limits
-from qunfs.protocol.operation import Registry
-from qunfs.protocol.quorum import QuorumSystem
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import Building, Difference, MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.model.operation import Registry
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica.admission import Rights
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import Building, Difference, MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 
 State = tuple[tuple[bytes, bytes], ...]
 NOTHING: Final[Mapping[int, Mapping[bytes, bytes]]] = {}

@@ -6,10 +6,10 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, Final
 
-from qunfs.protocol.history import Candidate, LogicalTimestamp
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.quorum import mask_of, threshold
-from qunfs.protocol.recursive_quorum import recursive_threshold
+from qunfs.protocol.model.history import Candidate, LogicalTimestamp
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import mask_of, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.clients import ClientNode
 from tests.simulation.clock import Clock
 from tests.simulation.journal import Journal

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.store.interface import MemoryRows
 from server.disk_rows import DiskRows
 from tests.store.disks import disk
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgpack
 
-from qunfs.protocol.store import Difference, patched
+from qunfs.protocol.store.interface import Difference, patched
 from server.disk_rows import DiskRows
 from server.lmdb_rows import Durability
 

@@ -11,8 +11,8 @@ import pytest
 
 import server.disk_rows
 import server.journal
-from qunfs.protocol.errors import StorageError
-from qunfs.protocol.store import MemoryRows
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.store.interface import MemoryRows
 from server.disk_rows import DiskRows
 from server.journal import Journal
 from server.lmdb_rows import LmdbRows

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.errors import StorageError
+from qunfs.protocol.model.errors import StorageError
 from server.journal import Journal, create_journal
 
 SIZE = 4096 + 600

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.limits import Limits
-from qunfs.protocol.store import MemoryRows, Rows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.store.interface import MemoryRows, Rows
+from qunfs.protocol.store.versions import VersionStore
 from server.disk_rows import DiskRows
 from tests.store.test_disk_rows import killed_at
 

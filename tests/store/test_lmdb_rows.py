@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, StorageError
 from server.lmdb_rows import LmdbRows
 
 WRITER = """
@@ -27,7 +27,7 @@ while True:
 FILLER = """
 import sys
 from pathlib import Path
-from qunfs.protocol.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, StorageError
 from server.lmdb_rows import LmdbRows
 
 rows = LmdbRows(Path(sys.argv[1]), sys.argv[2])

@@ -18,8 +18,8 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from qunfs.protocol.errors import VersionMissing
-from qunfs.protocol.history import (
+from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
@@ -29,8 +29,8 @@ from qunfs.protocol.history import (
     barrier,
     method,
 )
-from qunfs.protocol.limits import Limits
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.store.versions import VersionStore
 
 KEPT = 3
 OBJECTS = (1, 7, 2**64 - 1)

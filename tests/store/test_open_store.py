@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.errors import StorageError
-from qunfs.protocol.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.store.versions import VersionStore
 from server.store import ReplicaStore, open_store
 
 GENESIS = {1: {b"mode": b"0755"}}

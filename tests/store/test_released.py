@@ -8,10 +8,10 @@ from unittest.mock import MagicMock
 import msgpack
 import pytest
 
-from qunfs.protocol.errors import StorageError
-from qunfs.protocol.history import ZERO_HISTORY, Candidate, Kind, parse_candidate_untrusted
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, Kind, parse_candidate_untrusted
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from server.disk_rows import DiskRows
 from server.store import open_store
 from tests.protocol import scripted

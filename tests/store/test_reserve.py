@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.errors import StorageError
-from qunfs.protocol.room import Room
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import StorageError
 from server.disk_rows import DiskRows
 from server.lmdb_rows import RESERVE_BYTES
 from server.store import open_store

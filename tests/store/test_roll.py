@@ -2,9 +2,10 @@
 
 import pytest
 
-from qunfs.protocol.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.store import Listed, MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 
 ROOT = 1
 GENESIS = {ROOT: {b"mode": b"0755"}}

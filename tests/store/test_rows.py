@@ -2,8 +2,8 @@
 
 import pytest
 
-from qunfs.protocol.errors import LocalError
-from qunfs.protocol.store import KEY_BYTES_MAX, NO_ROWS, MemoryRows, Overlay, compare
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.store.interface import KEY_BYTES_MAX, NO_ROWS, MemoryRows, Overlay, compare
 
 
 def test_what_was_applied_is_there(rows):

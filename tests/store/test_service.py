@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs.net.tls import Peer
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.replica import Origin, Send
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.replica.state_machine import Origin, Send
 from server.service import REPLY_BYTES_AT_ONCE, Service
 
 pytestmark = pytest.mark.pure

@@ -2,10 +2,10 @@
 
 import pytest
 
-from qunfs.protocol.errors import VersionMissing
-from qunfs.protocol.history import ZERO_HISTORY, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 
 FIRST = 1 << 40
 LT = LogicalTimestamp(1, 0, 1, bytes(32))

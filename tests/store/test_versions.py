@@ -3,8 +3,8 @@
 import msgpack
 import pytest
 
-from qunfs.protocol.errors import LocalError, ObjectDamaged, StorageError, VersionMissing
-from qunfs.protocol.history import (
+from qunfs.protocol.model.errors import LocalError, ObjectDamaged, StorageError, VersionMissing
+from qunfs.protocol.model.history import (
     ZERO,
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
@@ -14,10 +14,10 @@ from qunfs.protocol.history import (
     barrier,
     method,
 )
-from qunfs.protocol.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.version_tree import Version
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.version_tree import Version
+from qunfs.protocol.store.versions import VersionStore
 
 ROOT, OBJECT, LAST = 1, 7, 2**64 - 1
 GENESIS = {ROOT: {b"mode": b"0755", b"owner": b"0"}}

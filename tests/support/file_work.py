@@ -11,7 +11,7 @@ from typing import Any
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, NO_CHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import is_directory, is_file
-from qunfs.protocol.operation import Credentials
+from qunfs.protocol.model.operation import Credentials
 from tests.simulation.linearizability import State
 from tests.simulation.reference import States
 

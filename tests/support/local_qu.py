@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Mapping
 import msgpack
 import trio
 
-from qunfs.protocol.execution import Code, Execution, run_query, run_update
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import (
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import (
     Answer,
     Call,
+    Code,
     Context,
     Credentials,
     Method,
@@ -23,7 +23,8 @@ from qunfs.protocol.operation import (
     Registry,
     parse_operation_untrusted,
 )
-from qunfs.protocol.store import MemoryRows, Overlay
+from qunfs.protocol.replica.execution import Execution, run_query, run_update
+from qunfs.protocol.store.interface import MemoryRows, Overlay
 
 START_NS = 1_700_000_000_000_000_000
 _PREFIX = b"."  # overlays need one

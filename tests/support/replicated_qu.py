@@ -9,15 +9,15 @@ from random import Random
 import trio
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.admission import Rights, Squash
-from qunfs.protocol.authenticator import Authenticator
-from qunfs.protocol.client import Client
-from qunfs.protocol.operation import Answer, Call
-from qunfs.protocol.planning import Identity
-from qunfs.protocol.quorum import threshold
-from qunfs.protocol.replica import Origin, Replica, Send
-from qunfs.protocol.store import MemoryRows
-from qunfs.protocol.versions import VersionStore
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.clock import WALL_ORIGIN_NS
 
 RIGHTS = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))

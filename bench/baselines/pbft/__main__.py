@@ -15,7 +15,7 @@ from bench.counter import Load, tell_of
 from bench.measuring.document import Figures, as_text, document
 from bench.measuring.runs import ATTEMPTS, Timing
 from bench.system import Interrupted, interruptible
-from qunfs.protocol.errors import QunfsError
+from qunfs.protocol.model.errors import QunfsError
 
 INTERRUPTED = 130
 

@@ -14,7 +14,7 @@ from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import Client
+from qunfs.protocol.client.state_machine import Client
 
 CONNECT_S = 10.0
 

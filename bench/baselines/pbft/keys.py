@@ -13,7 +13,7 @@ from typing import Final
 from bench.baselines.pbft.core.macs import ClientMacs, ReplicaMacs
 from qunfs import cluster as clusters
 from qunfs.cluster import Cluster
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 PUBLIC: Final = "pbft-clients"
 _INFO: Final = b"qunfs pbft request authenticator"

@@ -15,8 +15,8 @@ from bench.baselines.pbft.driver import PbftDriver, open_client
 from bench.measuring import closed_loop
 from qunfs import cluster, garbage_collection
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.operation import Call, Credentials
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from bench.measuring.servers import Counters
 from bench.replicas import Replicas, observed
 from bench.system import System, temporary_directory
 from qunfs import processes
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 SERVE: Final = "bench.baselines.pbft.serve"
 CLIENT: Final = "bench.baselines.pbft.loops"

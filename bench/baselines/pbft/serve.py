@@ -9,7 +9,7 @@ from bench.baselines.pbft import service
 from bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs import processes
 from qunfs.cluster import load
-from qunfs.protocol.errors import QunfsError
+from qunfs.protocol.model.errors import QunfsError
 
 
 def main() -> int:

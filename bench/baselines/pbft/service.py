@@ -18,7 +18,7 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
-from qunfs.protocol.errors import LocalError, MalformedMessage, QunfsError
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
 from server.disk_rows import DiskRows
 from server.lmdb_rows import Durability
 

@@ -16,7 +16,7 @@ from qunfs.cli.bench.options import (
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from bench.postmark import Progress

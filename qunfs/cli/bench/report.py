@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.output import say
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def report(

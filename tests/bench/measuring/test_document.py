@@ -5,7 +5,7 @@ import pytest
 
 from bench.measuring import document
 from bench.measuring.document import CONFIGURATION, MEASURED
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 ROOT = Path(__file__).parents[3]
 

@@ -10,7 +10,7 @@ from bench.measuring.closed_loop import Recorder, Schedule
 from bench.measuring.processor import Moment
 from bench.measuring.runs import Look, Window
 from bench.measuring.servers import ServerMoment
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 
 def test_percentiles_are_latencies_that_occurred() -> None:
@@ -110,7 +110,7 @@ def test_a_recorder_cuts_off_what_is_before_and_after() -> None:
 CHILD = """
 import sys, trio
 from bench.measuring import closed_loop
-from qunfs.protocol.errors import LocalError
+from qunfs.protocol.model.errors import LocalError
 
 async def run(task):
     if task.get("fail"):

@@ -26,7 +26,7 @@ from bench.baselines.pbft.core.messages import (
 )
 from bench.baselines.pbft.core.slots import Log, Slot
 from bench.baselines.pbft.core.tuning import PRIMARY, VIEW, Tuning, replicas_for
-from qunfs.protocol.errors import MalformedMessage, QunfsError
+from qunfs.protocol.model.errors import MalformedMessage, QunfsError
 
 STATUS_AFTER_S: Final = 0.25
 """A replica that waits for others for so long says how far it has got, and says again what it has said."""

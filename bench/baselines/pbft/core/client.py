@@ -26,12 +26,11 @@ from bench.baselines.pbft.core.messages import (
     short_body_bytes,
 )
 from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, PRIMARY, Tuning, replicas_for
-from qunfs.protocol.client import Completion
-from qunfs.protocol.errors import OperationRefused, QunfsError
-from qunfs.protocol.evidence import Finding
-from qunfs.protocol.execution import Code
-from qunfs.protocol.messages import StatusReply
-from qunfs.protocol.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Operation
+from qunfs.protocol.client.state_machine import Completion, Output
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.evidence import Finding
+from qunfs.protocol.model.messages import StatusReply
+from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Code, Operation
 
 PATIENCE_S: Final = 1.0
 """Until a request is sent again, to all replicas; doubles each time."""
@@ -125,7 +124,7 @@ class PbftClient:
         self.completions: list[Completion] = []
         self.counters: Counter[str] = Counter()
         self.rpc: Final = self
-        """Where the driver looks for ``outgoing``."""
+        """Where the driver looks for counters and silent servers."""
         self._client = client
         self._name = name
         self._faults = faults
@@ -177,6 +176,12 @@ class PbftClient:
         self._questions[self._ticket] = server
         self.outgoing.append((server, pack_describe(self._ticket)))
         return self._ticket
+
+    def take_output(self) -> Output:
+        """What is to be sent and what is complete, since the last call."""
+        output = self.outgoing, self.completions
+        self.outgoing, self.completions = [], []
+        return output
 
     def cancel(self, ticket: int, now: float) -> None:  # noqa: ARG002 - the driver's
         """Stop waiting for an operation; an update may still take effect."""

@@ -1,8 +1,8 @@
 """MACs: by pair of replicas for what they say about a batch, and by client and replica for requests.
 
-The construction is that of :mod:`qunfs.protocol.authenticator`: keyed BLAKE2b, the key a prefix of fixed length, and
-one hash per pair of replicas whose parts serve the two directions.  Here it has four: the PREPARE (or PRE-PREPARE) and
-the COMMIT of either.  The text is view, sequence number and digest of the batch, so a replica that has accepted the
+The construction is that of :mod:`qunfs.protocol.model.authenticator`: keyed BLAKE2b, the key a prefix of fixed length,
+and one hash per pair of replicas whose parts serve the two directions.  Here it has four: the PREPARE (or PRE-PREPARE)
+and the COMMIT of either.  The text is view, sequence number and digest of the batch, so a replica that has accepted the
 batch checks what others say of it by comparison, and a vote need not name the digest: a MAC for another one is invalid.
 """
 
@@ -12,8 +12,8 @@ from hashlib import blake2b
 from hmac import compare_digest
 from typing import Final
 
-from qunfs.protocol.authenticator import KEY_BYTES, MAC_BYTES
-from qunfs.protocol.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.authenticator import KEY_BYTES, MAC_BYTES
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 DIGEST_BYTES: Final = 32
 _BATCH: Final = struct.Struct(">IQ")

@@ -13,9 +13,9 @@ import msgpack
 
 from bench.baselines.pbft.core.macs import DIGEST_BYTES, digest_of, request_digest
 from bench.baselines.pbft.core.tuning import Tuning
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.packing import pack
 
 ALL_REPLY: Final = 255
 """In the place of the replica that is to send a long result whole: all are."""

@@ -36,9 +36,9 @@ from bench.baselines.pbft.core.messages import (
 from bench.baselines.pbft.core.slots import Slot
 from bench.baselines.pbft.core.state import Result, ServiceState
 from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, PRIMARY, Tuning, replicas_for
-from qunfs.protocol.authenticator import MAC_BYTES
-from qunfs.protocol.errors import MalformedMessage
-from qunfs.protocol.packing import pack
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.packing import pack
 
 BUNDLES_MAX: Final = 4096
 """Bundles that came from clients themselves and are kept; beyond this the oldest go and have to come again."""

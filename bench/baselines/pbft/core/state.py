@@ -1,8 +1,8 @@
 """The service's state: objects and last replies, executed upon batch by batch, all of it in memory and on disk.
 
-Objects, methods and their execution are the project's own (:mod:`qunfs.protocol.execution`), and so is the storage: a
-log in front of a map of rows.  What is logged are the batches themselves, one record for all of a wake-up; what they do
-to the rows goes there when the log is full.  A state that finds records executes them again.
+Objects, methods and their execution are the project's own (:mod:`qunfs.protocol.replica.execution`), and so is the
+storage: a log in front of a map of rows.  What is logged are the batches themselves, one record for all of a wake-up;
+what they do to the rows goes there when the log is full.  A state that finds records executes them again.
 
 Rows: "r" object key, "c" client session for the last reply, "s" for the number of batches executed.
 """
@@ -17,12 +17,12 @@ from mypy_extensions import mypyc_attr
 
 from bench.baselines.pbft.core.macs import DIGEST_BYTES, digest_of
 from bench.baselines.pbft.core.messages import Entry, parse_batch_untrusted, parse_bundle_untrusted
-from qunfs.protocol.errors import MalformedMessage, StorageError
-from qunfs.protocol.execution import Code, run_query, run_update
-from qunfs.protocol.limits import DEFAULT_LIMITS
-from qunfs.protocol.operation import MethodClass, Operation, Registry, parse_operation_untrusted
-from qunfs.protocol.packing import pack
-from qunfs.protocol.store import NO_ROWS, Overlay, Rows
+from qunfs.protocol.model.errors import MalformedMessage, StorageError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica.execution import run_query, run_update
+from qunfs.protocol.store.interface import NO_ROWS, Overlay, Rows
 
 SESSIONS_MAX: Final = 65_536
 """Last replies kept per client; the least recently executed go first."""

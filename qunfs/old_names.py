@@ -1,0 +1,129 @@
+"""Names of the first release that have changed since: programs that import them go on working.
+
+Nothing in this project uses them.  A module is imported only when one of its names is asked for.
+"""
+
+import sys
+from collections.abc import Callable, Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import ModuleType
+from typing import Any, Final
+
+MOVED: Final = {
+    "bench.details": "bench.ablation",
+    "bench.figures": "bench.plots",
+    "bench.floor": "bench.postmark_floor",
+    "bench.growing": "bench.directory_growth",
+    "bench.mail": "bench.postmark_trace",
+    "fuse_client.names": "fuse_client.name_cache",
+    "fuse_client.reading": "fuse_client.request_loop",
+    "fuse_client.turns": "fuse_client.cheap_lock",
+    "qunfs.eager": "qunfs.driver.busy_polling",
+    "qunfs.fsck.book": "qunfs.fsck.namespace_database",
+    "qunfs.garbage": "qunfs.garbage_collection",
+    "qunfs.net.driver": "qunfs.driver.client",
+    "qunfs.net.run_queue": "qunfs.driver.run_queue",
+    "qunfs.objects.shapes": "qunfs.objects.argument_types",
+    "qunfs.protocol.acceptance": "qunfs.protocol.replica.acceptance",
+    "qunfs.protocol.admission": "qunfs.protocol.replica.admission",
+    "qunfs.protocol.answering": "qunfs.protocol.client.query_rule",
+    "qunfs.protocol.asking": "qunfs.protocol.client.context",
+    "qunfs.protocol.authenticator": "qunfs.protocol.model.authenticator",
+    "qunfs.protocol.classify": "qunfs.protocol.model.classify",
+    "qunfs.protocol.client": "qunfs.protocol.client.state_machine",
+    "qunfs.protocol.errors": "qunfs.protocol.model.errors",
+    "qunfs.protocol.evidence": "qunfs.protocol.model.evidence",
+    "qunfs.protocol.execution": "qunfs.protocol.replica.execution",
+    "qunfs.protocol.fetching": "qunfs.protocol.client.query",
+    "qunfs.protocol.held_object": "qunfs.protocol.store.held_object",
+    "qunfs.protocol.history": "qunfs.protocol.model.history",
+    "qunfs.protocol.history_cache": "qunfs.protocol.client.history_cache",
+    "qunfs.protocol.limits": "qunfs.protocol.model.limits",
+    "qunfs.protocol.messages": "qunfs.protocol.model.messages",
+    "qunfs.protocol.operation": "qunfs.protocol.model.operation",
+    "qunfs.protocol.packing": "qunfs.protocol.model.packing",
+    "qunfs.protocol.planning": "qunfs.protocol.client.repair_plan",
+    "qunfs.protocol.querying": "qunfs.protocol.client.query_round",
+    "qunfs.protocol.quorum": "qunfs.protocol.model.quorum",
+    "qunfs.protocol.quorum_rpc": "qunfs.protocol.client.quorum_rpc",
+    "qunfs.protocol.reading": "qunfs.protocol.replica.queries",
+    "qunfs.protocol.recent": "qunfs.protocol.model.recent_cache",
+    "qunfs.protocol.recursive_quorum": "qunfs.protocol.model.recursive_quorum",
+    "qunfs.protocol.repairing": "qunfs.protocol.client.repair",
+    "qunfs.protocol.replica": "qunfs.protocol.replica.state_machine",
+    "qunfs.protocol.roll": "qunfs.protocol.store.object_list",
+    "qunfs.protocol.steps": "qunfs.protocol.client.context",
+    "qunfs.protocol.store": "qunfs.protocol.store.interface",
+    "qunfs.protocol.sync": "qunfs.protocol.replica.object_sync",
+    "qunfs.protocol.trust": "qunfs.protocol.client.server_choice",
+    "qunfs.protocol.update_round": "qunfs.protocol.client.update_round",
+    "qunfs.protocol.updating": "qunfs.protocol.client.update",
+    "qunfs.protocol.version_tree": "qunfs.protocol.store.version_tree",
+    "qunfs.protocol.versions": "qunfs.protocol.store.versions",
+    "qunfs.protocol.wire": "qunfs.protocol.model.parsing",
+}
+"""Modules, and where their contents are now."""
+
+RENAMED: Final = {
+    "bench.malevolent.REMEMBERED_MAX": "bench.lying.REMEMBERED_MAX",
+    "bench.plots.LEGEND_INSIDE_MAX": "bench.drawing.LEGEND_INSIDE_MAX",
+    "bench.service_client.WARM_UP": "bench.metered_service.WARM_UP",
+    "bench.service_client.step": "bench.metered_service.step",
+    "fuse_client.turns.Turns": "fuse_client.cheap_lock.CheapLock",
+    "qunfs.cli.fsck.EXIT_INTERRUPTED": "qunfs.cli.superuser.EXIT_INTERRUPTED",
+    "qunfs.cli.fsck.PROGRESS_AFTER_S": "qunfs.cli.superuser.PROGRESS_AFTER_S",
+    "qunfs.cli.fsck.PROGRESS_EVERY_S": "qunfs.cli.superuser.PROGRESS_EVERY_S",
+    "qunfs.cli.fsck.PROGRESS_LINES_EVERY_S": "qunfs.cli.superuser.PROGRESS_LINES_EVERY_S",
+    "qunfs.cli.status.ANSWER_SECONDS_MAX": "qunfs.cli.asking.ANSWER_SECONDS_MAX",
+    "qunfs.cli.status.ask": "qunfs.cli.asking.ask",
+    "qunfs.garbage.look_rarely": "qunfs.garbage_collection.collect_rarely",
+    "qunfs.protocol.quorum_rpc.Alike": "qunfs.protocol.client.quorum_rpc.MatchingReplies",
+    "qunfs.protocol.steps.Means": "qunfs.protocol.client.context.ClientContext",
+}
+"""Single names that did not go with their module, or are called otherwise."""
+
+
+def attributes_of(module: str) -> Callable[[str], Any]:
+    """The ``__getattr__`` of a module that has lost names."""
+
+    def attribute(name: str) -> Any:
+        old = f"{module}.{name}"
+        if old in RENAMED:
+            home, _, new = RENAMED[old].rpartition(".")
+            return getattr(import_module(home), new)
+        if module in MOVED and name == "__all__":
+            renamed = [each.rpartition(".")[2] for each in RENAMED if each.rpartition(".")[0] == module]
+            return [each for each in vars(import_module(MOVED[module])) if not each.startswith("_")] + renamed
+        if module in MOVED and not name.startswith("__") and not _is_submodule(module, name):
+            return getattr(import_module(MOVED[module]), name)
+        raise AttributeError(f"module {module!r} has no attribute {name!r}")
+
+    return attribute
+
+
+def _is_submodule(module: str, name: str) -> bool:
+    """Some modules have become packages, and ``from package import name`` asks for an attribute first."""
+    return hasattr(sys.modules[module], "__path__") and find_spec(f"{module}.{name}") is not None
+
+
+class _Finder:
+    """Makes the modules whose files are gone: a finder and a loader, without importlib.abc, which is slow to load."""
+
+    def find_spec(
+        self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None, /
+    ) -> ModuleSpec | None:
+        loader: Any = self
+        return ModuleSpec(name, loader) if name in MOVED else None
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        """An ordinary module will do."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        vars(module)["__getattr__"] = attributes_of(module.__name__)
+
+
+def install() -> None:
+    """Let imports find the old modules, after everything else has been tried."""
+    sys.meta_path.append(_Finder())

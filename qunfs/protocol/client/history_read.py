@@ -1,0 +1,130 @@
+"""Reading the histories of objects from servers: what queries and repairs both begin with."""
+
+from abc import abstractmethod
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.protocol.client.history_cache import HistoryCache, likes_of, to_claim
+from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.messages import HELD_BYTES, QueryItem, QueryReply, Shown, pack_query
+
+
+class Told:
+    """Servers that get the same bytes."""
+
+    __slots__ = ("changes", "chosen", "claims", "likes", "payload", "servers")
+
+    def __init__(self, claims: tuple[ReplicaHistory | None, ...], chosen: bool) -> None:
+        self.claims: Final = claims
+        """What they are told that the client holds of theirs, for each object of each item in order."""
+        self.chosen: Final = chosen
+        self.servers = 0
+        self.likes = 0
+        """Those of which the client held the same when the cache had changed so often."""
+        self.changes = -1
+        self.payload = b""
+
+
+class Reading(Phase):
+    """A read of histories: servers are told which of theirs the client holds, and need not send these again.
+
+    ``chosen`` is the server that gets a message of its own, if any.
+    """
+
+    __slots__ = ("_cache", "_chosen", "_held", "_ids", "_told", "_want_auth")
+
+    def __init__(
+        self,
+        name: str,
+        order: Sequence[int],
+        cache: HistoryCache,
+        objects: tuple[tuple[int, ...], ...],
+        want_auth: bool,
+        chosen: int | None = None,
+        everyone: bool = False,
+    ) -> None:
+        super().__init__(name, order, objects, everyone=everyone)
+        self._cache, self._want_auth, self._chosen = cache, want_auth, chosen
+        self._ids: Final = [obj for joint in objects for obj in joint]
+        self._held = [cache.of(obj) for obj in self._ids]
+        self._told: list[Told] = []
+
+    @abstractmethod
+    def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
+        """What is asked; ``claims`` has a digest, or nothing, for each object of each item."""
+
+    def message(self, server: int) -> bytes:
+        """The query for one server, told the same when it is asked again, lest "unchanged" mean two things."""
+        bit = 1 << server
+        for told in self._told:
+            if told.servers & bit:
+                return told.payload or self._packed(told)
+        chosen, changes = server == self._chosen, self._cache.changes
+        for told in self._told:
+            if told.likes & bit and told.changes == changes and told.chosen == chosen:
+                break
+        else:
+            told = self._tell(server, chosen)
+        told.servers |= bit
+        return told.payload or self._packed(told)
+
+    def _tell(self, server: int, chosen: bool) -> Told:
+        """What is told to a server, and to those of which the client holds the same now."""
+        claims = tuple([to_claim(held, server, self._want_auth) for held in self._held])
+        for told in self._told:
+            if told.claims == claims and told.chosen == chosen:
+                break
+        else:
+            told = Told(claims, chosen)
+            self._told.append(told)
+        told.likes, told.changes = -1, self._cache.changes
+        for held in self._held:
+            told.likes &= likes_of(held, server)
+        return told
+
+    def _packed(self, told: Told) -> bytes:
+        digests = tuple([b"" if claim is None else claim.digest[:HELD_BYTES] for claim in told.claims])
+        told.payload = pack_query(self.number, self.items(digests, told.chosen))
+        return told.payload
+
+    def begin_anew(self) -> None:
+        super().begin_anew()
+        self._held = [self._cache.of(obj) for obj in self._ids]
+        self._told.clear()
+
+    def ask_otherwise(self) -> None:
+        """From now on :meth:`items` gives something else."""
+        for told in self._told:
+            told.payload = b""
+
+    def note(self, alike: MatchingReplies, servers: int) -> None:
+        reply, at = alike.reply, 0
+        if not isinstance(reply, QueryReply):
+            return
+        for index, result in enumerate(reply.results):
+            at = self._cache.note(self.objects[index], result.histories, servers, alike.vectors, at)
+            followed = result.followed
+            if followed is not None:
+                at = self._cache.note((followed.obj,), (followed.history,), servers, alike.vectors, at)
+
+    def shown(self, place: int, shown: Sequence[Shown], servers: int) -> list[tuple[Told, int, list[ReplicaHistory]]]:
+        """The histories that these mean, where "unchanged" is what a server was told; by servers told the same.
+
+        ``place`` is that of the first object among those of all items.  Without servers that say so without ground.
+        """
+        meant: list[tuple[Told, int, list[ReplicaHistory]]] = []
+        for told in self._told:
+            some = servers & told.servers
+            if not some:
+                continue
+            known: list[ReplicaHistory] = []
+            for index, one in enumerate(shown, place):
+                history = one.history
+                if history is None:
+                    history = told.claims[index]
+                if history is not None:
+                    known.append(history)
+            if len(known) == len(shown):
+                meant.append((told, some, known))
+        return meant

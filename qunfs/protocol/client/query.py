@@ -1,0 +1,104 @@
+"""Queries until their answers count, repairs in between (Figure 3, ``c_fetch``, lines 400-406)."""
+
+from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
+from qunfs.protocol.client.query_round import Item, QueryRound
+from qunfs.protocol.client.repair import repair
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.operation import Call, Code, Operation
+
+
+def fetch(context: ClientContext, calls: list[Call]) -> Running:
+    """Answers of several calls; those with one preferred quorum share messages.
+
+    Raises LocalError for a method that is not registered, and OperationRefused.
+    """
+    items = [_item(context, call) for call in calls]
+    context.counters["queries"] += len(items)
+    if len(items) == 1:
+        yield from _fetch(context, items)
+    else:
+        for batch in _batches(context, items):
+            yield from _fetch(context, batch)
+    for item in items:
+        code = Code.OK if item.result is None else item.result.code
+        if code is not Code.OK and code is not Code.FAILED:
+            raise OperationRefused(f"replicas refused the query: {_why(code, item.operation)}")
+    return [item.answer() for item in items]
+
+
+def _why(code: Code, operation: Operation) -> str:
+    """For people: replicas tell a client that may not act for somebody no more than that they take no such query."""
+    if code is not Code.BAD_ARGUMENT:
+        return code.name.lower().replace("_", " ")
+    uid, gid, _ = operation.credentials
+    return (
+        f"bad argument, or a client that may not act for uid {uid} and gid {gid} (squash, uids, gids in cluster.toml)"
+    )
+
+
+def _batches(context: ClientContext, items: list[Item]) -> list[list[Item]]:
+    """Queries that go to one preferred quorum together."""
+    most = context.limits.queries_per_message_max
+    groups: dict[int, list[Item]] = {}
+    for item in items:
+        groups.setdefault(item.operation.objects[0] % context.quorums.n, []).append(item)
+    return [group[start : start + most] for group in groups.values() for start in range(0, len(group), most)]
+
+
+def _item(context: ClientContext, call: Call) -> Item:
+    method = context.registry.find(call.method, call.version)
+    if method is None:
+        raise LocalError(f"no method {call.method} version {call.version}")
+    ids, types = ids_and_types(call)
+    return Item(call, method, Operation(ids, types, call.method, call.version, call.argument, call.credentials))
+
+
+def _fetch(context: ClientContext, items: list[Item]) -> Running:
+    order = context.trust.preference(items[0].operation.objects[0]).to_ask
+    attempt = 0
+    pending = items
+    while pending:
+        whole_from = None
+        for item in pending:
+            if item.call.large:
+                whole_from = next((s for s in order if s in context.rpc.reachable), order[0])
+                break
+        asked_for_all = [item for item in pending if item.everyone_whole]
+        views_max = context.limits.views_tried_max
+        phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, len(items) == 1, views_max)
+        yield phase
+        if phase.contradicted:
+            context.trust.contradicted(phase.contradicted)
+        pending = [item for item in pending if item.result is None]
+        if not pending:
+            break
+        unsettled = [
+            item
+            for item in pending
+            if item.at is None and item.seen is None and (not item.everyone_whole or item in asked_for_all)
+            if not item.put_off
+        ]
+        if unsettled:
+            yield from _make_answerable(context, unsettled)
+        elif any(item.put_off for item in pending):
+            continue  # there is room for some of them in each reply
+        attempt += 1
+        if attempt > 2:
+            for item in pending:
+                item.at = None
+            yield context.backoff(attempt)
+    for item in items:
+        if item.child is not None and item.followed is None:
+            followed = _item(context, item.child)
+            yield from _fetch(context, [followed])
+            item.followed = followed.result
+
+
+def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
+    """Repair what queries read; behind this client's own updates of it, which may be all there is to wait for."""
+    yield Queue(tuple(sorted({obj for item in items for obj in item.operation.objects})))
+    for item in items:
+        objects = item.operation.objects
+        yield from repair(context, objects, objects[0])
+        item.proofs = context.planner.proofs(objects)
+    yield Leave()

@@ -1,0 +1,271 @@
+"""One METHOD, BARRIER, COPY or adoption at a quorum: packing it, counting who accepted it and what they answered."""
+
+from collections.abc import Generator, Sequence
+from typing import Any, Final, NamedTuple
+
+from qunfs.protocol.client.context import ClientContext, Step
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.repair_plan import Inline, Prepared
+from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.messages import Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.packing import new_tuple
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+
+
+class Outcome(NamedTuple):
+    """How a phase of updates ended; ``answer`` counts when ``done``."""
+
+    done: bool
+    code: Code = Code.OK
+    answer: bytes = b""
+
+
+_NOT_DONE: Final = Outcome(False)
+TURN_MAX_S: Final = 1.0
+"""No longer does a client wait for its turn without asking again: liars have a say in it."""
+_NAMES: Final = {kind: kind.name for kind in Kind}
+
+
+class UpdateRound(Phase):
+    """A phase that has a candidate accepted; what is sent is a subclass's."""
+
+    __slots__ = (
+        "_answer_needed", "_cache", "_quorums",
+        "agreed", "candidate", "contended", "denied", "later", "too_late",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        name: str,
+        context: ClientContext,
+        candidate: Candidate,
+        home: int,
+        everyone: bool,
+        expected: tuple[ReplicaHistory, ...] = (),
+    ) -> None:
+        order = context.trust.preference(home).to_ask
+        super().__init__(name, order, (candidate.objects,), expected, everyone)
+        self._quorums: QuorumSystem = context.quorums
+        self._cache: HistoryCache = context.cache
+        self._answer_needed = name == "METHOD"
+        self.candidate = candidate
+        self.later = _later(context, candidate) if context.trust.disputed else 0
+        """The servers that have shown something later, and so must refuse it; looked for only when that matters."""
+        self.agreed = 0
+        """Those that have accepted or answered."""
+        self.denied = 0
+        """Servers that say they have accepted the candidate and show histories without it."""
+        self.contended = False
+        """Whether more servers than can lie say that somebody else has been here, or has its turn."""
+        self.too_late = False
+        """Whether a server finds the time of a history that was shown too late."""
+
+    def note(self, alike: MatchingReplies, servers: int) -> None:
+        if isinstance(alike.reply, UpdateReply):
+            self._cache.note(self.candidate.objects, alike.reply.histories, servers, alike.vectors)
+
+    def judge(self, final: bool) -> Outcome | None:
+        """Count acceptances and answers; give up when neither can make a quorum any more."""
+        accepted, answered, self.denied = 0, 0, 0
+        votes: dict[tuple[Status, Code, bytes], int] = {}
+        for reply, servers in self.update_replies():
+            status, code, answer, histories, _ = reply
+            if status is Status.ACCEPTED:
+                if not _shows(histories, self.candidate):
+                    self.denied |= servers
+                    continue
+                accepted |= servers
+                if self._answer_needed and not answer:
+                    continue  # that replica holds the version by object sync and has not run the method
+            elif status is Status.ANSWERED:
+                answered |= servers
+            else:
+                continue
+            vote = (status, code, answer)
+            votes[vote] = votes.get(vote, 0) | servers
+        self.agreed = accepted | answered
+        other = self.replied & ~self.agreed
+        return self._outcome(accepted, answered, other, votes, final)
+
+    def _outcome(
+        self, accepted: int, answered: int, other: int, votes: dict[tuple[Status, Code, bytes], int], final: bool
+    ) -> Outcome | None:
+        quorum = self._quorums.contains_quorum
+        for (status, code, answer), mask in votes.items():
+            whole = accepted if status is Status.ACCEPTED else answered
+            if quorum(whole) and self._quorums.exceeds_malevolent(mask):
+                return new_tuple(Outcome, (True, code, answer))
+        everyone = (1 << self._quorums.n) - 1
+        hopeless = not quorum(everyone & ~(other | answered)) and not quorum(everyone & ~(other | accepted))
+        if quorum(accepted | answered | other) and (hopeless or final):
+            return _NOT_DONE
+        return None
+
+    def contradicted(self, outcome: Outcome) -> int:
+        """The servers that ran the method and say that something else came of it than what counts.
+
+        No correct one does: who has accepted and not run it answers nothing, who may not or cannot run it refuses.
+        """
+        wrong = 0
+        for reply, servers in self.update_replies():
+            status, code, answer, _, _ = reply
+            ran = status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
+            if ran and (code, answer) != (outcome.code, outcome.answer):
+                wrong |= servers
+        return wrong if self._answer_needed else 0
+
+    def turn(self) -> float:
+        """Seconds to wait for others' turns, no more than some correct server says; 0: none does."""
+        waits: list[tuple[float, int]] = []
+        for reply, servers in self.update_replies():
+            if reply.status is Status.BUSY and reply.answer.isdigit():
+                waits.append((min(TURN_MAX_S, int(reply.answer[:9]) / 1e6), servers))
+        told = 0
+        for wait, servers in sorted(waits, reverse=True):
+            told |= servers
+            if self._quorums.exceeds_malevolent(told):
+                return wait
+        return 0.0
+
+    def meets_others(self) -> bool:
+        """Whether more servers than can lie were changed by others in the meantime, or have it be somebody's turn."""
+        met = 0
+        for reply, servers in self.update_replies():
+            if reply.status is Status.FAIL or (reply.status is Status.BUSY and reply.answer.isdigit()):
+                met |= servers
+        return self._quorums.exceeds_malevolent(met & ~self.later)
+
+    def update_replies(self) -> list[tuple[UpdateReply, int]]:
+        """What servers replied to the update, and the bitmap of those that did."""
+        return [(a.reply, a.servers) for a in self.alike if isinstance(a.reply, UpdateReply)]
+
+
+class _Request(UpdateRound):
+    """A METHOD, BARRIER or COPY: one body for all servers, and the column of MACs that each can check."""
+
+    __slots__ = ("_body", "_head", "_vectors")
+
+    def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
+        request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
+        expected: tuple[ReplicaHistory, ...] = ()
+        if request.kind is Kind.METHOD:  # what it was conditioned on becomes the base
+            expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])
+        super().__init__(_NAMES[request.kind], context, candidate, home, everyone, expected)
+        self._body = pack_update_body(request)
+        self._head = b""
+        self._vectors: list[bytes] = []
+        for shown in request.views:
+            self._vectors += context.cache.vectors(shown)
+        for shown in request.evidence:
+            self._vectors += context.cache.vectors(shown)
+
+    def begin_anew(self) -> None:
+        super().begin_anew()
+        self._head = b""
+
+    def message(self, server: int) -> bytes:
+        if not self._head:
+            self._head = pack_update(self.number, self._body, b"")
+        at, end = MAC_BYTES * server, MAC_BYTES * (server + 1)
+        return self._head + b"".join([vector[at:end] for vector in self._vectors])
+
+
+class _Adoption(UpdateRound):
+    """Inline repair (section 3.5): servers that lack a candidate are told who has it."""
+
+    __slots__ = ("_adopt",)
+
+    def __init__(self, context: ClientContext, plan: Inline, home: int, everyone: bool) -> None:
+        super().__init__("INLINE_REPAIR", context, plan.record, home, everyone)
+        self._adopt = Adopt(plan.record, plan.hosts)
+
+    def message(self, _server: int) -> bytes:
+        return self._adopt.pack(self.number)
+
+
+Sending = Generator[Step, Any, tuple[Outcome, UpdateRound]]
+
+
+def send(context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> Sending:
+    """Send a METHOD, BARRIER or COPY to a quorum or to everyone; ``home`` is whose preferred quorum is asked."""
+    return _run(context, _Request(context, prepared, home, everyone))
+
+
+def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Sending:
+    """Have a candidate completed in place (section 3.5, "inline repair")."""
+    return _run(context, _Adoption(context, plan, home, everyone))
+
+
+def _run(context: ClientContext, phase: UpdateRound) -> Sending:
+    context.counters[phase.name.lower()] += 1
+    outcome: Outcome = yield phase
+    if not outcome.done or len(phase.alike) > 1:
+        _note_complaints(context, phase, outcome.done)
+        if outcome.done:
+            context.trust.contradicted(phase.contradicted(outcome))
+    for server in servers_of(phase.denied):
+        context.trust.denied(server)
+        context.counters["denials"] += 1
+    return outcome, phase
+
+
+def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> None:
+    """What servers have against histories; unless the phase is done, do without those whose MACs did not hold.
+
+    Nobody can tell who of two lies when one finds the other's MAC bad (section 3.5).  A time that is too late for a
+    server's clock is held against nobody: clocks differ.
+    """
+    trust, hindered, complained = context.trust, False, 0
+    for reply, servers in phase.update_replies():
+        for reporter in servers_of(servers) if reply.culled else ():
+            bad = {(obj, issuer) for obj, issuer, late in reply.culled if not late and trust.is_server(issuer)}
+            void, bad = (bad, set()) if phase.renewed else (set(), bad)  # shown before some life began
+            phase.too_late |= any(late for _, _, late in reply.culled)
+            context.counters["culled" if bad else "too late"] += 1
+            for issuer in sorted({issuer for _, issuer in bad} - {reporter}):
+                (trust.complained if done else trust.accuse)(issuer, reporter)
+            if bad and not done:
+                trust.suspect(reporter)
+                for obj, issuer in sorted(bad):
+                    if issuer != reporter:
+                        context.cache.forget(obj, issuer)
+            hindered |= bool(bad) or trust.met_late
+            complained |= 1 << reporter if bad or void or trust.met_late else 0
+    if done:
+        return
+    phase.contended = phase.meets_others()
+    if trust.disputed and not phase.contended:
+        trust.refused(
+            phase.replied & ~(phase.agreed | phase.later | complained), mask_of(list(phase.asked)) & ~phase.replied
+        )
+    if hindered or trust.disputed:
+        trust.reconsider(in_vain=not phase.contended)
+
+
+def _later(context: ClientContext, candidate: Candidate) -> int:
+    """The servers that have shown something later than what a candidate is conditioned on."""
+    servers = 0
+    for obj, current in zip(candidate.objects, candidate.cur, strict=True):
+        for held in context.cache.of(obj):
+            if held.history.latest.lt > current:
+                servers |= held.servers
+    return servers
+
+
+def _shows(shown: Sequence[Shown], candidate: Candidate) -> bool:
+    """Whether the histories of a reply are those of a server that has accepted a candidate, now or long ago."""
+    if len(shown) != len(candidate.objects):
+        return False
+    for place, one in enumerate(shown):
+        history = one.history
+        if history is None:
+            return False
+        if history.latest is candidate or candidate in history:
+            continue
+        renewed = any(record.src == candidate.src and record.lt > candidate.lt for record in history.records)
+        if not renewed and history.floor(candidate.objects[place]) <= candidate.src:
+            return False
+    return True

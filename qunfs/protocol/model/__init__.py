@@ -1,0 +1,1 @@
+"""What clients and replicas share: quorums, histories, operations, classification, messages and their parsing."""

@@ -1,0 +1,97 @@
+"""The store of a replica that has lost what it knew, as others may see it: without what it has not learnt anew."""
+
+from collections.abc import Iterable
+
+from qunfs.protocol.model.errors import ObjectDamaged
+from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
+
+
+class GuardedStore:
+    """A :class:`StoreView` that raises ObjectDamaged for every object of which the replica does not know its past.
+
+    So the replica does without such an object as if what is stored of it were damaged.
+    """
+
+    def __init__(self, store: StoreView, beginning: Beginning) -> None:
+        self._store, self._beginning = store, beginning
+
+    def _check(self, obj: int) -> None:
+        if not self._beginning.knows(obj):
+            self._beginning.want(obj)
+            raise ObjectDamaged(obj)
+
+    def history(self, obj: int) -> ReplicaHistory:
+        self._check(obj)
+        return self._store.history(obj)
+
+    def has_version(self, obj: int, lt: LogicalTimestamp) -> bool:
+        self._check(obj)
+        return self._store.has_version(obj, lt)
+
+    def kept(self, obj: int) -> list[LogicalTimestamp]:
+        self._check(obj)
+        return self._store.kept(obj)
+
+    def open(self, obj: int, lt: LogicalTimestamp) -> Overlay:
+        self._check(obj)
+        return self._store.open(obj, lt)
+
+    def answer(self, obj: int, lt: LogicalTimestamp) -> bytes | None:
+        self._check(obj)
+        return self._store.answer(obj, lt)
+
+    def add_version(self, obj: int, lt: LogicalTimestamp, parent: LogicalTimestamp, redo: Redo, answer: bytes) -> None:
+        self._check(obj)
+        self._store.add_version(obj, lt, parent, redo, answer)
+
+    def outgrows(self, obj: int, size: int) -> bool:
+        return self._store.outgrows(obj, size)
+
+    def build(self, obj: int) -> Building:
+        return self._store.build(obj)
+
+    def has_room(self, size: int) -> bool:
+        return self._store.has_room(size)
+
+    def extend(self, building: Building, rows: Iterable[tuple[bytes, bytes | None]]) -> None:
+        self._store.extend(building, rows)
+
+    def give_up(self, building: Building) -> None:
+        self._store.give_up(building)
+
+    def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
+        self._store.add_built(obj, lt, building, answer)
+
+    def set_history(self, obj: int, history: ReplicaHistory) -> None:
+        self._check(obj)
+        self._store.set_history(obj, history)
+
+    def take_over(self, obj: int, history: ReplicaHistory) -> None:
+        self._store.take_over(obj, history)
+
+    def difference(
+        self, obj: int, base: LogicalTimestamp, target: LogicalTimestamp, after: bytes, limit_bytes: int
+    ) -> tuple[list[tuple[bytes, bytes | None]], bool]:
+        self._check(obj)
+        return self._store.difference(obj, base, target, after, limit_bytes)
+
+    def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
+        return self._store.roll(after, most)
+
+    def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
+        return self._store.histories(after, most)
+
+    def note(self, name: bytes) -> bytes:
+        return self._store.note(name)
+
+    def set_note(self, name: bytes, value: bytes, can_wait: bool = False) -> None:
+        self._store.set_note(name, value, can_wait)
+
+    def write_notes(self) -> None:
+        self._store.write_notes()
+
+    def commit(self) -> None:
+        self._store.commit()

@@ -1,0 +1,81 @@
+"""What a server that has lost its past may take over, judged by the histories that a quorum of the others shows.
+
+docs/protocol.md, "Learning anew", has the argument.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.history import (
+    ZERO,
+    ZERO_HISTORY,
+    Candidate,
+    Kind,
+    LogicalTimestamp,
+    ReplicaHistory,
+    parse_history_untrusted,
+)
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+
+
+class Found(NamedTuple):
+    """A history to take over."""
+
+    history: ReplicaHistory
+    holders: int
+    """The servers that have its head."""
+    is_proven: bool
+    """Whether that is established."""
+
+
+def history_in(listed: Mapping[int, bytes], obj: int) -> ReplicaHistory | None:
+    """What a server has shown of an object; None when it does without it, or lies."""
+    wire = listed.get(obj)
+    if wire is None:
+        return ZERO_HISTORY
+    try:
+        return parse_history_untrusted(wire, obj) if wire else None
+    except MalformedMessage:
+        return None
+
+
+def least_time(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory]) -> LogicalTimestamp:
+    """The latest time that a repairable set shows, or something later than that."""
+    latest = sorted(histories, key=lambda s: histories[s].latest.lt, reverse=True)
+    server = completing(quorums.contains_repairable, latest)
+    return ZERO.lt if server is None else histories[server].latest.lt
+
+
+def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
+    """A history whose latest record is not earlier than ``least``, if there is one to be believed and gone by."""
+    alike: dict[ReplicaHistory, int] = {}
+    for server, history in histories.items():
+        alike[history] = alike.get(history, 0) | 1 << server
+    for history in sorted(alike, key=lambda shown: (shown.latest.lt, alike[shown].bit_count()), reverse=True):
+        head, latest = history.head, history.latest
+        if latest.lt < least:
+            break
+        if not quorums.contains_repairable(_holders(histories, latest)):
+            continue
+        if latest is not head:
+            holders = mask_of([server for server, other in histories.items() if other.head == head])
+            if quorums.contains_quorum(holders):  # what comes after that has lost
+                return Found(ReplicaHistory((head, latest)), holders, True)
+            continue
+        holders = _holders(histories, head)
+        if quorums.contains_quorum(holders):  # established, whatever it is based on
+            return Found(ReplicaHistory((head,)), holders, True)
+        if quorums.exceeds_malevolent(alike[history]):
+            bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
+            return Found(history, holders, quorums.exceeds_malevolent(bases))
+    return None
+
+
+def versions_of(history: ReplicaHistory) -> list[LogicalTimestamp]:
+    """Those that a history stands on, the older one first."""
+    return [record.src for record in history.records if record.kind is not Kind.BARRIER and record != ZERO]
+
+
+def _holders(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
+    return mask_of([server for server, history in histories.items() if record in history])

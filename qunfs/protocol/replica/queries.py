@@ -1,0 +1,149 @@
+"""The replica's half of queries (DESIGN section 3, "Queries").
+
+Queries change nothing and are run on what the store holds: the newest version of each object, or one asked for by name.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.model.history import (
+    LT_BYTES,
+    ZERO_HISTORY,
+    ZERO_TIMESTAMP,
+    LogicalTimestamp,
+    unpack_timestamp,
+)
+from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
+from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry, parse_operation_untrusted
+from qunfs.protocol.replica.admission import Patience, RepairRate, Rights, credentials_refusal
+from qunfs.protocol.replica.execution import run_query
+from qunfs.protocol.store.interface import StoreView
+
+_OK: Final = Code.OK
+_QUERY: Final = MethodClass.QUERY
+_NO_VERSION: Final = ZERO_TIMESTAMP.pack()
+_CHANGE_BYTES: Final = 1024
+"""For an older version all that was changed since is undone: each change is as much work as so long an answer."""
+_UNCHANGED: Final = (None, False)
+"""A history that the client holds, in the body of a reply."""
+
+
+class Reader:
+    """Answers the queries of a replica's clients."""
+
+    __slots__ = ("_authenticator", "_patience", "_registry", "_unused_rate", "store")
+
+    def __init__(
+        self,
+        store: StoreView,
+        registry: Registry,
+        authenticator: Authenticator,
+        unused_rate: RepairRate | None = None,
+        patience: Patience | None = None,
+    ) -> None:
+        self.store, self._registry, self._authenticator = store, registry, authenticator
+        self._unused_rate, self._patience = unused_rate, patience
+
+    def answer(
+        self, items: Sequence[QueryItem], rights: Rights | None, bytes_max: int, client: int = 0, now: float = 0.0
+    ) -> ResultParts:
+        """The results for a client with these rights, if any; what the reply has no room for is put off."""
+        parts = ResultParts()
+        for item in items:
+            if parts.size < bytes_max:
+                self._answer_item(item, rights, parts, client, now)
+            else:
+                count = len(item.objects)
+                parts.add(Code.LATER, [_NO_VERSION] * count, b"", [_UNCHANGED] * count)
+        return parts
+
+    def _answer_item(self, item: QueryItem, rights: Rights | None, parts: ResultParts, client: int, now: float) -> None:
+        objects, held, wire, named, want_auth, whole = item
+        lts: list[LogicalTimestamp] = []
+        heads: list[bytes] = []
+        shown: list[Body] = []
+        histories = [self.store.history(obj) for obj in objects]
+        if want_auth:
+            for history in histories:
+                if history is ZERO_HISTORY:  # nobody needs MACs to read, and who is to repair something can wait
+                    want_auth = self._may_have_unused(client, now)
+                    break
+        for place, obj in enumerate(objects):
+            history = histories[place]
+            lts.append(history.head.src)
+            heads.append(history.head.packed_src)
+            if held[place] and history.digest[:HELD_BYTES] == held[place]:
+                shown.append(_UNCHANGED)
+            else:
+                shown.append(parts.show(history, self._authenticator.tags(obj, history).vector if want_auth else b""))
+        if not wire:
+            parts.add(_OK, heads, b"", shown)
+            return
+        operation = parse_operation_untrusted(wire)
+        method = self._registry.find(operation.method, operation.version)
+        if (
+            method is None
+            or method.kind is not _QUERY
+            or operation.objects != objects
+            or rights is None
+            or credentials_refusal(rights, operation) is not None
+        ):
+            parts.add(Code.BAD_ARGUMENT, _split(named) if named else heads, b"", shown)
+            return
+        if named:
+            lts = [unpack_timestamp(named, place * LT_BYTES) for place in range(len(objects))]
+            heads = _split(named)
+            for place, history in enumerate(histories):
+                if history.head.src != lts[place]:
+                    parts.size += _CHANGE_BYTES * len(self.store.kept(objects[place]))
+        try:
+            views = {obj: self.store.open(obj, lts[place]) for place, obj in enumerate(objects)}
+            execution = run_query(method, operation, views)
+        except VersionMissing:
+            parts.add(Code.NO_VERSION, heads, b"", shown)
+            return
+        answer = execution.answer if whole else rows_digest(((execution.answer, None),), False)
+        parts.size += len(execution.answer) - len(answer)  # it was as much work
+        onward = None
+        if method.follow is not None and execution.code is _OK:
+            onward = self._follow(method.follow(execution.answer), operation, want_auth, parts, client, now)
+        parts.add(execution.code, heads, answer, shown, onward)
+
+    def _follow(
+        self,
+        target: tuple[int, str, str] | None,
+        operation: Operation,
+        want_auth: bool,
+        parts: ResultParts,
+        client: int,
+        now: float,
+    ) -> Body | None:
+        if target is None:
+            return None
+        obj, kind, name = target
+        follower = self._registry.find(name, operation.version)
+        if follower is None:
+            return None
+        history = self.store.history(obj)
+        head = history.head
+        onward = Operation((obj,), (kind,), name, operation.version, b"\xc0", operation.credentials)
+        result = run_query(follower, onward, {obj: self.store.open(obj, head.src)})
+        if history is ZERO_HISTORY and want_auth and not self._may_have_unused(client, now):
+            want_auth = False
+        shown = parts.show(history, self._authenticator.tags(obj, history).vector if want_auth else b"")
+        return obj, shown, head.packed_src, result.code, result.answer
+
+    def _may_have_unused(self, client: int, now: float) -> bool:
+        """Whether a client may have the MACs of objects without a history, as of a record's that others have left."""
+        if self._unused_rate is None or self._unused_rate.allows(client, 0, now):
+            return True
+        if self._patience is not None:
+            self._patience.try_with(client, 1.0, now)
+        return False
+
+
+def _split(named: bytes) -> list[bytes]:
+    """The versions that were asked for."""
+    return [named[at : at + LT_BYTES] for at in range(0, len(named), LT_BYTES)]
