@@ -79,6 +79,10 @@ RENAMED: Final = {
     "qunfs.cli.status.ANSWER_SECONDS_MAX": "qunfs.cli.asking.ANSWER_SECONDS_MAX",
     "qunfs.cli.status.ask": "qunfs.cli.asking.ask",
     "qunfs.garbage.look_rarely": "qunfs.garbage_collection.collect_rarely",
+    "qunfs.net.driver.REDIAL_FIRST_S": "qunfs.driver.base.REDIAL_FIRST_S",
+    "qunfs.net.driver.REDIAL_MAX_S": "qunfs.driver.base.REDIAL_MAX_S",
+    "qunfs.net.driver.WAIT_REPORT_S": "qunfs.driver.base.WAIT_REPORT_S",
+    "qunfs.net.driver.log": "qunfs.driver.base.log",
     "qunfs.protocol.quorum_rpc.Alike": "qunfs.protocol.client.quorum_rpc.MatchingReplies",
     "qunfs.protocol.steps.Means": "qunfs.protocol.client.context.ClientContext",
 }

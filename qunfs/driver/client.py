@@ -1,15 +1,7 @@
-"""The client's driver: joins the protocol's client to the reactor and to trio, and nothing else does.
+"""The Query/Update client over the network, for programs that run trio."""
 
-Submitting an operation sends its first requests at once; a pump task takes in replies, lets time pass and wakes the
-tasks whose operations are complete.  A task that is alone with its operation skips all that and waits in the reactor
-itself: a pass through trio for each of the replies costs more than the replies do.
-"""
-
-import logging
-import math
 import os
 import random
-import select
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -17,91 +9,33 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.cluster.successor import has_changed, renewed_servers, successor
-from qunfs.driver import busy_polling
-from qunfs.driver.run_queue import run_queue
+from qunfs.cluster import Cluster
+from qunfs.driver.base import Driver
 from qunfs.driver.wall_clock import WALL
-from qunfs.net.connection import Connection, send_each
-from qunfs.net.reactor import Reactor
-from qunfs.net.tls import Peer
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.state_machine import Client, Completion
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationGivenUp
+from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
-log = logging.getLogger("qunfs.client")
-
-REDIAL_FIRST_S: Final = 0.1
-REDIAL_MAX_S: Final = 2.0
 REASONS_SHOWN: Final = 5
 """Why so many servers are missing fits into a line; for more there is the status."""
-WAIT_REPORT_S: Final = 3.0
-"""How long operations may wait for servers before the log says so (and again at every tenfold)."""
-_PUMP_MAX_S: Final = 1.0
-_ALONE_MAX_S: Final = 0.02
-"""How long a task that is alone may keep trio waiting: more than an operation takes where servers share its cores."""
-_AWAKE_S: Final = 0.0003
-"""How much of each wait for a reply without sleeping: replicas that are near reply in that time."""
-_LOOK_S: Final = 1.0
-"""How often to look whether cluster.toml has been replaced."""
-_ALONE_TASKS: Final = 1
-"""Runnable tasks beside one that counts as alone: with FUSE, whoever is to read the next request."""
 
 
-class _Waiter:
-    """A task that waits for a completion."""
-
-    __slots__ = ("completion", "event", "task")
-
-    def __init__(self) -> None:
-        self.event: trio.Event | None = None
-        self.task: trio.lowlevel.Task | None = None
-        """Both only for a task that is not alone."""
-        self.completion: Completion | None = None
-
-
-class QuClient:
+class QuClient(Driver[Client]):
     """The update core over the network; made by :func:`open_client` under trio.  Implements QueryUpdate."""
 
     def __init__(
         self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
     ) -> None:
-        self._cluster = cluster
-        principal = self._principal = cluster.client(name)
+        principal = cluster.client(name)
         identity = Identity(principal.index, os.urandom(SESSION_BYTES))
         uniform = random.SystemRandom().random
-        self._client = Client(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
-        self._reactor = Reactor(self, cluster.client_tls(principal.name), cluster.peers)
-        self._connections: dict[int, Connection] = {}
-        self._down: dict[int, str] = {}
-        self._redial: dict[int, tuple[float, float]] = {}
-        """When to call a server next, and how long it waits between two calls by now."""
-        self._reached: dict[int, float] = {}
-        """Since when a server has been connected."""
-        self._unmet: set[int] = set()
-        """Servers that have got other keys and have not been reached since."""
-        self._waiters: dict[int, _Waiter] = {}
-        self._bytes_closed = 0
-        self._reported = WAIT_REPORT_S
-        self._all_heard_of = trio.Event()
-        self._sleeps_until: float | None = None
-        """None while the pump is awake."""
-        self._turn_ends = 0.0
-        self._yield_fd: int | None = None
-        self._asked_last = -1
-        self._gathering = False
-        """Whether what is to be sent waits for what others are about to ask."""
-        self._runnable = run_queue()
-        self._polls: dict[Connection | None, select.poll] = {None: self._poll_of(self._reactor.fileno())}
-        """What to sleep in until a connection has something, or (None) any has."""
-
-    # ---- for services
+        client = Client(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
+        super().__init__(cluster, principal, client, cluster.n)
 
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
@@ -144,321 +78,29 @@ class QuClient:
             return reply
         return None
 
-    def yield_to(self, fd: int | None) -> None:
-        """Name the descriptor on which this process gets its other work, such as /dev/fuse."""
-        self._yield_fd = fd
-        self._polls = {c: self._poll_of(c.fileno()) for c in self._connections.values()}
-        self._polls[None] = self._poll_of(self._reactor.fileno())
-
-    def fileno(self) -> int:
-        """Readable when a server has sent something."""
-        return self._reactor.fileno()
-
     def statistics(self) -> dict[str, int]:
         """Counters since the start: operations, round trips, repairs and so on."""
-        wire = self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._connections.values())
-        return {**self._client.counters, **self._client.rpc.counters, "wire_bytes": wire}
+        return {**self._client.counters, **self._client.rpc.counters, "wire_bytes": self._wire_bytes()}
 
     def findings(self) -> list[Finding]:
         """What speaks against servers, by server."""
         return self._client.findings()
 
-    def waiting(self, longer_than_s: float = WAIT_REPORT_S) -> str | None:
-        """What operations have been waiting for longer than this, None when none has."""
-        now = time.monotonic()
-        overdue = self._client.overdue(now - longer_than_s)
-        if not overdue:
-            return None
-        silent = self._client.rpc.silent(now)
-        missing = {s: self._down.get(s, "no answer") for s in silent}
-        why = no_quorum(self._cluster.quorums, missing)
-        waiting = f"{len(overdue)} operation(s) waiting, the oldest for {now - min(overdue):.0f} s: "
-        return waiting + (why or "enough servers answer; others contend, or repairs are under way")
-
-    @property
-    def cluster(self) -> Cluster:
-        """What this client goes by now."""
-        return self._cluster
-
     def reconciled(self, server: int) -> None:
         """A server went by another cluster.toml than others: that explains what they held against each other's MACs."""
         self._client.reconciled(server)
 
-    def unreached(self) -> list[int]:
-        """The servers that there is no connection to."""
-        return [s for s in range(self._cluster.n) if s not in self._connections]
+    def _why_waiting(self, now: float, /) -> str:
+        silent = self._client.rpc.silent(now)
+        missing = {s: self._down.get(s, "no answer") for s in silent}
+        why = no_quorum(self._cluster.quorums, missing)
+        return why or "enough servers answer; others contend, or repairs are under way"
 
-    def why_unreached(self) -> dict[int, str]:
-        """By server why it was last out of reach, as far as anybody has said."""
-        return {server: self._down[server] for server in self.unreached() if server in self._down}
+    def _renewed(self, server: int, now: float) -> None:
+        self._client.renewed(server, now)
 
-    def take_over(self, new: Cluster) -> None:
-        """Go on by another version of the cluster.  Raises LocalError when that cannot be; then nothing has changed.
-
-        The connection to a server that has got other keys ends, for what it and the others issue to each other from now
-        on is not what the client holds.  It is called again until it answers by the new ones.
-        """
-        principal = new.client(self._principal.name)
-        if principal.index != self._principal.index:
-            raise LocalError(f"client {principal.name} was removed and another one has its name now: mount anew")
-        renewed, now = renewed_servers(self._cluster, new), time.monotonic()
-        self._reactor.renew(new.client_tls(principal.name), new.peers)
-        self._cluster, self._principal = new, principal
-        for server in renewed:
-            self._unmet.add(server)
-            self._client.renewed(server, now)
-        for server, (at, _) in self._redial.items():
-            if at != math.inf:  # else it is being called
-                self._redial[server] = (now, REDIAL_FIRST_S / 2)
-        self._reactor.wake()
-
-    def give_up(self, task: trio.lowlevel.Task) -> bool:
-        """Have a task that waits for servers get OperationGivenUp instead; whether it does wait."""
-        for waiter in self._waiters.values():
-            if waiter.task is task and waiter.event is not None and waiter.completion is None:
-                waiter.event.set()
-                return True
-        return False
-
-    # ---- what the reactor tells
-
-    def on_connected(self, connection: Connection) -> None:
-        """A server has been reached."""
-        server = connection.peer.index
-        self._connections[server] = connection
-        self._polls[connection] = self._poll_of(connection.fileno())
-        self._reached[server] = time.monotonic()
-        if self._down.pop(server, None) is not None:
-            log.info("server %d is back", server)
-        if server in self._unmet and not connection.closed:  # as one is that it had by the old keys
-            self._unmet.discard(server)
-            self._client.renewed(server, time.monotonic())
-        self._client.connected(server, time.monotonic())
-        self._heard_of_one()
-
-    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
-        """Replies of servers."""
-        now = time.monotonic()
-        self._client.wall_ns = WALL.now()
-        receive = self._client.receive
-        malformed: set[int] = set()
-        for connection, payload in batch:
-            if connection.peer.index in malformed:  # of nothing else that it said is anything believed
-                continue
-            try:
-                receive(connection.peer.index, payload, now)
-            except MalformedMessage as error:
-                malformed.add(connection.peer.index)
-                log.warning("%s sent a malformed message: %s", connection.peer, error)
-                self._client.malformed(connection.peer.index, str(error))
-                connection.close(f"malformed message: {error}")
-
-    def on_closed(self, connection: Connection, reason: str) -> None:
-        """The connection to a server is gone; call it again soon."""
-        self._bytes_closed += connection.bytes_in + connection.bytes_out
-        self._polls.pop(connection, None)
-        server = connection.peer.index
-        if self._connections.get(server) is connection:
-            del self._connections[server]
-            self._lost(server, reason)
-            self._client.disconnected(server, time.monotonic())
-
-    def on_dial_failed(self, peer: Peer, reason: str) -> None:
-        """A server could not be reached; call it again later."""
-        self._lost(peer.index, reason)
-
-    def _lost(self, server: int, reason: str) -> None:
-        if server not in self._down:
-            log.warning("server %d cannot be reached: %s", server, reason)
-        self._down[server] = reason
-        now = time.monotonic()
-        if now - self._reached.pop(server, now) > REDIAL_MAX_S:  # who hangs up at once gets no fresh start for it
-            self._redial.pop(server, None)
-        _, wait = self._redial.get(server, (0.0, REDIAL_FIRST_S / 2))
-        wait = min(REDIAL_MAX_S, 2 * wait)
-        self._redial[server] = (now + wait, wait)
-        if self._sleeps_until is not None and now + wait < self._sleeps_until:
-            self._reactor.wake()
-        self._heard_of_one()
-
-    def _heard_of_one(self) -> None:
-        if len(self._connections.keys() | self._down.keys()) == self._cluster.n:
-            self._all_heard_of.set()
-
-    # ---- the pump
-
-    async def _finish(self, ticket: int) -> Any:
-        waiter = self._waiters[ticket] = _Waiter()
-        self._after_activity()
-        try:
-            if len(self._waiters) == 1 and not self._gathering and len(self._runnable) <= _ALONE_TASKS:
-                self._wait_alone(waiter)
-            if waiter.completion is None:
-                self._wake_pump()
-                waiter.event, waiter.task = trio.Event(), trio.lowlevel.current_task()
-                await waiter.event.wait()
-            else:
-                await self._pass_by_trio()
-        finally:
-            del self._waiters[ticket]
-            if waiter.completion is None:
-                self._client.cancel(ticket, time.monotonic())
-                self._after_activity()
-                self._wake_pump()
-        completion = waiter.completion
-        if completion is None:
-            raise OperationGivenUp
-        if completion.error is not None:
-            raise completion.error
-        return completion.result
-
-    def _wake_pump(self) -> None:
-        """Have the pump reckon anew when it sleeps beyond what is due; when it is awake, it will before it sleeps."""
-        if self._sleeps_until is not None:
-            due = self._client.next_tick()
-            if due is not None and due < self._sleeps_until:
-                self._reactor.wake()
-
-    async def _pass_by_trio(self) -> None:
-        """Let others run from time to time: a task can be taken for alone when others have not yet begun."""
-        if time.monotonic() < self._turn_ends:
-            await trio.lowlevel.checkpoint_if_cancelled()
-            return
-        await trio.lowlevel.checkpoint()
-        self._turn_ends = time.monotonic() + _ALONE_MAX_S
-
-    def _wait_alone(self, waiter: _Waiter) -> None:
-        """Take in replies until the operation is complete, the process has other work, or trio or the client is due.
-
-        It takes a quorum of replies, so sleep until the server that was asked last has replied: by then most have.
-        """
-        until = time.monotonic() + _ALONE_MAX_S
-        last = self._connections.get(self._asked_last)
-        ready = self._polls[None] if last is None else self._polls[last]
-        while waiter.completion is None:
-            due = self._client.next_tick()
-            left = (until if due is None or due > until else due) - time.monotonic()
-            if left <= 0:
-                return
-            events = busy_polling.poll(ready, left, _AWAKE_S)
-            self._reactor.poll(0)
-            self._after_activity()
-            for fd, _ in events:
-                if fd == self._yield_fd:
-                    return
-            ready = self._polls[None]
-
-    def _poll_of(self, fd: int) -> select.poll:
-        """What a task that is alone sleeps in until a descriptor is readable, or the process gets other work."""
-        ready = select.poll()
-        ready.register(fd, select.POLLIN)
-        if self._yield_fd is not None:
-            ready.register(self._yield_fd, select.POLLIN)
-        return ready
-
-    def _after_activity(self, may_gather: bool = False) -> None:
-        """Send what the client has to send and wake the tasks whose operations are complete.
-
-        ``may_gather``: when several tasks are woken, the caller sends after they have asked their next.
-        """
-        outgoing, completions = self._client.take_output()
-        if may_gather:
-            self._gathering = len(completions) > 1
-        if outgoing:
-            last = send_each(self._connections, outgoing)
-            if last >= 0:
-                self._asked_last = last
-                if not self._gathering:
-                    self._reactor.flush()
-        for completion in completions:
-            waiter = self._waiters.get(completion.ticket)
-            if waiter is not None:
-                waiter.completion = completion
-                if waiter.event is not None:
-                    waiter.event.set()
-
-    async def pump(self) -> None:
-        """Run the connections until cancelled."""
-        for server in range(self._cluster.n):
-            self._dial(server)
-        while True:
-            await self._wait_for_something()
-            self._reactor.poll(0)
-            self._let_time_pass()
-            self._after_activity(may_gather=True)
-            if self._gathering:
-                await self._send_together()
-
-    async def _send_together(self) -> None:
-        """Let all tasks that have just been answered ask their next, then send: one message for less than several."""
-        try:
-            await trio.lowlevel.checkpoint()
-            await trio.lowlevel.checkpoint()  # trio may have run this task before those that it has woken
-        finally:
-            self._gathering = False
-            self._reactor.flush()
-
-    async def _wait_for_something(self) -> None:
-        due = self._client.next_tick()
-        now = time.monotonic()
-        redial = min((at for at, _ in self._redial.values()), default=now + _PUMP_MAX_S)
-        wait = min(_PUMP_MAX_S, redial - now, (due - now) if due is not None else _PUMP_MAX_S)
-        self._sleeps_until = now + wait
-        with trio.move_on_after(max(0.0, wait)):
-            await trio.lowlevel.wait_readable(self._reactor.fileno())
-        self._sleeps_until = None
-
-    def _let_time_pass(self) -> None:
-        now = time.monotonic()
-        due = self._client.next_tick()
-        if due is not None and due <= now:
-            self._client.wall_ns = WALL.now()
-            self._client.tick(now)
-        for server, (at, wait) in list(self._redial.items()):
-            if at <= now and server not in self._connections:
-                self._redial[server] = (math.inf, wait)
-                self._dial(server)
-        self._report_waiting()
-
-    async def watch_file(self) -> None:
-        """Take cluster.toml over whenever it has been replaced, until cancelled."""
-        last = told = ""
-        while True:
-            await trio.sleep(_LOOK_S)
-            if not has_changed(self._cluster):
-                continue
-            try:
-                self.take_over(await trio.to_thread.run_sync(successor, self._cluster))
-            except LocalError as error:
-                before, last = last, str(error)
-                if last == before != told:  # a second ago as well: it is not only about to be replaced
-                    told = last
-                    log.error("goes on by version %d of %s: %s", self._cluster.version, FILE_NAME, told)
-            else:
-                last = told = ""
-                log.info("goes by version %d of %s", self._cluster.version, FILE_NAME)
-
-    def _report_waiting(self) -> None:
-        text = self.waiting(self._reported)
-        if text is not None:
-            log.warning("%s", text)
-            self._reported *= 10
-        elif self._reported > WAIT_REPORT_S and self.waiting() is None:
-            log.info("operations go on")
-            self._reported = WAIT_REPORT_S
-
-    def _dial(self, server: int) -> None:
-        entry = self._cluster.servers[server]
-        self._reactor.dial(Peer("server", server), entry.host, entry.port, self._cluster.local_directory(server))
-
-    async def first_connections(self, timeout_s: float) -> None:
-        """Wait until every server is reached or known to be down, or the time is over."""
-        with trio.move_on_after(timeout_s):
-            await self._all_heard_of.wait()
-
-    def close(self) -> None:
-        """End all connections."""
-        self._reactor.close()
+    def _malformed(self, server: int, why: str) -> None:
+        self._client.malformed(server, why)
 
 
 def no_quorum(quorums: QuorumSystem, missing: Mapping[int, str]) -> str | None:
@@ -487,12 +129,5 @@ async def open_client(
     Raises LocalError for a name that the cluster does not have or keys that are missing.
     """
     client = QuClient(cluster, name, registry, objects_kept)
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.pump)
-            nursery.start_soon(client.watch_file)
-            await client.first_connections(2.0)
-            yield client
-            nursery.cancel_scope.cancel()
-    finally:
-        client.close()
+    async with client.running():
+        yield client

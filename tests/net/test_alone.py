@@ -4,9 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.driver import base as driver
 from qunfs.driver import busy_polling
-from qunfs.driver import client as driver
-from qunfs.driver.client import _ALONE_MAX_S, QuClient, _Waiter
+from qunfs.driver.base import _ALONE_MAX_S, _Waiter
+from qunfs.driver.client import QuClient
 
 
 @pytest.mark.parametrize(
@@ -27,7 +28,7 @@ def test_it_waits_until_something_is_due(monkeypatch: pytest.MonkeyPatch, due: f
     monkeypatch.setattr(busy_polling, "poll", poll)
     client = QuClient.__new__(QuClient)
     client.__dict__ |= {
-        "_client": SimpleNamespace(next_tick=lambda: due, completions=[], rpc=SimpleNamespace(outgoing=[])),
+        "_client": SimpleNamespace(next_tick=lambda: due, take_output=lambda: ([], [])),
         "_reactor": SimpleNamespace(poll=lambda _: None),
         "_connections": {},
         "_asked_last": -1,

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from qunfs.driver import client as driver
-from qunfs.driver.client import REDIAL_FIRST_S, REDIAL_MAX_S, QuClient
+from qunfs.driver import base as driver
+from qunfs.driver.base import REDIAL_FIRST_S, REDIAL_MAX_S
+from qunfs.driver.client import QuClient
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 
