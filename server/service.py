@@ -24,8 +24,10 @@ from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, 
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.registers.messages import is_about_registers
 from qunfs.reloading import Word, give_word
 from server.lmdb_rows import Durability
+from server.registers import RegisterService
 from server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
 from server.turns import Turns
 
@@ -87,6 +89,7 @@ class Service:
         self._replica = factory(
             server, cluster.quorums, self._authenticator, REGISTRY, store, self._rights, describe=self._describe
         )
+        self.registers = RegisterService(cluster, server, durability)
         self._lost = self._replica.patience.lost
         """Clients that ask for too much: the replica adds them."""
         self._reads = 0
@@ -211,6 +214,7 @@ class Service:
             self._authenticator.use(pair_keys)
         for server in renewed:
             self._replica.renewed(server)
+        self.registers.take_over(new)
         self._cluster = new
 
     def _give_word(self, refused: str | None = None) -> None:
@@ -276,6 +280,9 @@ class Service:
                 connection.close("this server has stumbled over what was sent, and takes nothing for a while")
                 continue
             try:
+                if is_about_registers(payload):
+                    self.registers.take(connection, payload, now, wall_ns)
+                    continue
                 replies = step(origins[connection], payload, now, wall_ns)
             except MalformedMessage as error:
                 done_with.add(connection)
@@ -296,6 +303,7 @@ class Service:
                 sends, size = [], 0
                 done_with.update([other for other in origins if other.closed])
         self._frames += frames
+        self.registers.answer(now)
         self._answer(sends)
         if self._lost:
             self._put_off(self._lost)
@@ -407,7 +415,7 @@ class Service:
             "strangers_refused": self._reactor.strangers_refused,
             "batches": self._batches,
             "frames": self._frames,
-            "fsyncs": self._store.fsyncs,
+            "fsyncs": self._store.fsyncs + self.registers.fsyncs(),
             "damaged_objects": len(self._store.damaged),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             "room": self._replica.room.name.lower(),
@@ -482,5 +490,7 @@ def _run_once(
         log.error("server %d stops: %s", server, error)
         return 1
     finally:
+        if service is not None:
+            service.registers.close()
         store.close(clean=clean)
     return 0

@@ -108,6 +108,10 @@ class Cluster:
         """The store of a server."""
         return self.server_directory(server) / "data"
 
+    def registers_directory(self, server: int) -> Path:
+        """The registers of a server; there once one has been written."""
+        return self.data_directory(server) / "registers"
+
     def local_directory(self, server: int) -> Path | None:
         """Where a server listens for those on its machine, None when it does not."""
         if not self.local_sockets or os.environ.get(TCP_ONLY):

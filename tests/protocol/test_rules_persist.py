@@ -25,6 +25,7 @@ def service(done: list[str]) -> Any:
     origin, connection = Origin(False, 1, 1), Mock()
     connection.send.side_effect = lambda _payload: done.append("send")
     made = Service.__new__(Service)
+    made.registers = Mock()
     made._shunned = {}
     sends = [Send(origin, -1, b"reply"), Send(origin, -1, b"another")]
 

@@ -21,6 +21,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
     """A service that hears of frames and nothing else, and its only connection."""
     connection = Mock(peer=Peer("client", 1), closed=False)
     made = Service.__new__(Service)
+    made.registers = Mock()
     made.__dict__.update(
         _replica=SimpleNamespace(step=step, news=bytes),
         _lost=set(),

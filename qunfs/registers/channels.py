@@ -1,0 +1,138 @@
+"""Reliable channels over connections that break: a write is kept, and sent again, until every server has it.
+
+Of each register only the newest write is kept, since a server would drop the others.  A faulty server may never
+acknowledge anything, and cannot be told from a slow one: that is why these channels, unlike the U- protocols, cannot
+promise both finite memory and progress.  They keep to the memory.
+"""
+
+import math
+from typing import Final
+
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.quorum import servers_of
+from qunfs.registers.limits import RESEND_FIRST_S, RESEND_MAX_S, WINDOW
+from qunfs.registers.messages import pack_store
+from qunfs.registers.records import NEVER_WRITTEN
+from qunfs.registers.table import cost
+
+
+class _Write:
+    """A write that some servers have not acknowledged."""
+
+    def __init__(self, number: int, key: bytes, record: bytes, lacking: int) -> None:
+        self.number: Final = number
+        self.key: Final = key
+        self.record: Final = record
+        self.lacking = lacking
+
+
+class _Channel:
+    """The numbers of the writes for one server."""
+
+    def __init__(self) -> None:
+        self.queued: Final[dict[int, None]] = {}
+        self.sent: Final[dict[int, None]] = {}
+        self.resend_at = math.inf
+        self.resend_wait = RESEND_FIRST_S
+
+
+class ReliableChannels:
+    """One channel to each of n servers; what is to be sent is added to ``outgoing``."""
+
+    def __init__(self, n: int, outgoing: list[tuple[int, bytes]], backlog_bytes_max: int) -> None:
+        self._outgoing, self._backlog_bytes_max = outgoing, backlog_bytes_max
+        self._channels: Final = [_Channel() for _ in range(n)]
+        self._by_key: Final[dict[bytes, _Write]] = {}
+        self._by_number: Final[dict[int, _Write]] = {}
+        self._backlog_bytes = 0
+
+    def under_way(self, key: bytes) -> bytes:
+        """The record that is being delivered to a register, if there is one."""
+        write = self._by_key.get(key)
+        return NEVER_WRITTEN if write is None else write.record
+
+    def lacking(self) -> list[int]:
+        """The servers that have not acknowledged everything."""
+        return [server for server, channel in enumerate(self._channels) if self._is_owed(channel)]
+
+    def _is_owed(self, channel: _Channel) -> bool:
+        return bool(channel.queued) or any(number in self._by_number for number in channel.sent)
+
+    def send(self, number: int, key: bytes, record: bytes, now: float) -> None:
+        """Have a record reach all servers.  Raises OperationRefused, and sends nothing, when it cannot be kept."""
+        older = self._by_key.get(key)
+        if older is not None and _is_superseded(record, older.record):
+            return
+        self._require_room(cost(key, len(record)) if older is None else len(record) - len(older.record))
+        if older is not None:
+            self._drop(older)
+        self._by_key[key] = self._by_number[number] = _Write(number, key, record, (1 << len(self._channels)) - 1)
+        self._backlog_bytes += cost(key, len(record))
+        for server, channel in enumerate(self._channels):
+            channel.queued[number] = None
+            self._fill_window(server, now)
+
+    def acknowledged(self, server: int, number: int, now: float) -> None:
+        """A server has a write, or a newer one."""
+        channel, write = self._channels[server], self._by_number.get(number)
+        if write is not None:
+            channel.queued.pop(number, None)
+            write.lacking &= ~(1 << server)
+            if not write.lacking:
+                self._drop(write)
+        channel.sent.pop(number, None)
+        if not channel.sent:
+            channel.resend_at, channel.resend_wait = math.inf, RESEND_FIRST_S
+        self._fill_window(server, now)
+
+    def resend(self, server: int, now: float) -> None:
+        """Take what is on its way to a server for lost.  It queues last, so that a refused write holds none up."""
+        channel = self._channels[server]
+        for number in channel.sent:
+            if number in self._by_number:
+                channel.queued[number] = None
+        channel.sent.clear()
+        channel.resend_at = math.inf
+        self._fill_window(server, now)
+
+    def tick(self, now: float) -> None:
+        """Let time pass."""
+        for server, channel in enumerate(self._channels):
+            if now >= channel.resend_at:
+                channel.resend_wait = min(RESEND_MAX_S, 2 * channel.resend_wait)
+                self.resend(server, now)
+
+    def next_tick(self) -> float:
+        """When :meth:`tick` has something to do next; infinity for never."""
+        soonest = math.inf
+        for channel in self._channels:
+            soonest = min(soonest, channel.resend_at)
+        return soonest
+
+    def _fill_window(self, server: int, now: float) -> None:
+        channel = self._channels[server]
+        while channel.queued and len(channel.sent) < WINDOW:
+            write = self._by_number[next(iter(channel.queued))]
+            del channel.queued[write.number]
+            channel.sent[write.number] = None
+            channel.resend_at = min(channel.resend_at, now + channel.resend_wait)
+            self._outgoing.append((server, pack_store(write.number, write.key, write.record)))
+
+    def _require_room(self, more: int) -> None:
+        if self._backlog_bytes + more > self._backlog_bytes_max:
+            raise OperationRefused(
+                f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking()}: "
+                "bring those back, or use a U- variant, which keeps nothing for absent servers"
+            )
+
+    def _drop(self, write: _Write) -> None:
+        del self._by_key[write.key]
+        del self._by_number[write.number]
+        self._backlog_bytes -= cost(write.key, len(write.record))
+        for server in servers_of(write.lacking):
+            self._channels[server].queued.pop(write.number, None)
+
+
+def _is_superseded(record: bytes, under_way: bytes) -> bool:
+    """Two writes that one client runs at once may get their timestamps in either order."""
+    return record <= under_way

@@ -1,0 +1,80 @@
+"""One round: the paper's step "send, wait, repeat until a quorum has answered"."""
+
+from typing import Final
+
+from qunfs.registers.limits import PROBE_S, RESEND_FIRST_S, RESEND_MAX_S
+from qunfs.registers.messages import OK, OUT_OF_ORDER, REFUSALS, STORE
+from qunfs.registers.variants import Network, Variant
+
+
+class Round:
+    """One request to the servers, and their replies: a buffer for each server."""
+
+    def __init__(self, variant: Variant, number: int, payload: bytes, now: float) -> None:
+        self.number: Final = number
+        self.payload: Final = payload
+        self.kind: Final = payload[0]
+        self.answers: Final[dict[int, bytes]] = {}
+        """By server the record or head that it holds; empty for an acknowledgement."""
+        self.asked = 0
+        self._variant: Final = variant
+        self._refusals: Final[dict[int, int]] = {}
+        self._bound_at: Final = now + variant.bound_s
+        self._bound_has_passed = False
+        self._resend_at = now + PROBE_S
+        self._resend_wait = 0.0
+        """Zero until the servers outside the preferred quorum have been asked."""
+
+    def first_to_ask(self, preferred: list[int]) -> list[int]:
+        """A quorum; but all where silence will be held against them, so that each has the whole bound to reply in."""
+        return preferred if self._variant.network is Network.SYNCHRONOUS else preferred[: self.needed()]
+
+    def needed(self) -> int:
+        """How many answers end it."""
+        return self._variant.write_quorum() if self.kind == STORE else self._variant.read_quorum(self._bound_has_passed)
+
+    def note(self, server: int, status: int, record: bytes) -> None:
+        """Take a reply.  A server counts once, however often it replies."""
+        if status in REFUSALS:
+            self._refusals[server] = status
+        elif self._refusals:
+            self._refusals.pop(server, None)
+        if self._is_answer(status):
+            self.answers[server] = record
+
+    def _is_answer(self, status: int) -> bool:
+        """A server that would refuse a write still tells its timestamp."""
+        return status == OK if self.kind == STORE else status != OUT_OF_ORDER
+
+    def is_complete(self) -> bool:
+        """Whether a quorum has answered."""
+        return len(self.answers) >= self.needed()
+
+    def is_refused(self) -> bool:
+        """Whether more servers refuse it than can lie."""
+        return len(self._refusals) > self._variant.f
+
+    def reasons(self) -> str:
+        """What those say that refuse it."""
+        by_status: dict[int, list[int]] = {}
+        for server, status in sorted(self._refusals.items()):
+            by_status.setdefault(status, []).append(server)
+        return "; ".join([f"at the servers {servers} {REFUSALS[status]}" for status, servers in by_status.items()])
+
+    def silent(self) -> list[int]:
+        """The servers that have not answered."""
+        return [server for server in range(self._variant.n) if server not in self.answers]
+
+    def tick(self, now: float) -> list[int]:
+        """Let time pass; the servers that the request is to be sent to now."""
+        self._bound_has_passed = now >= self._bound_at
+        if now < self._resend_at:
+            return []
+        servers = [server for server in self.silent() if self._resend_wait or not self.asked >> server & 1]
+        self._resend_wait = min(RESEND_MAX_S, max(RESEND_FIRST_S, 2 * self._resend_wait))
+        self._resend_at = now + self._resend_wait
+        return servers
+
+    def next_tick(self) -> float:
+        """When :meth:`tick` has something to do next."""
+        return self._resend_at if self._bound_has_passed else min(self._resend_at, self._bound_at)

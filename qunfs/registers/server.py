@@ -1,0 +1,75 @@
+"""The server, which is the same in all variants: it keeps the record with the greatest timestamp.
+
+Whoever drives it commits the table before any reply is sent.  Servers never talk to each other.
+"""
+
+from collections.abc import Container
+from typing import Final
+
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.registers.limits import QUOTA_BYTES
+from qunfs.registers.messages import (
+    DISK_FULL,
+    OK,
+    OVER_QUOTA,
+    READ,
+    READ_ONLY,
+    TIMESTAMP,
+    TOO_EARLY,
+    pack_reply,
+    parse_request_untrusted,
+)
+from qunfs.registers.records import Verifier, head_bytes, is_self_verifying, is_signed, latest_time, time_of, writer_of
+from qunfs.registers.table import Table, cost
+
+
+class RegisterServer:
+    """The registers of one server.  ``writers``: the clients that may write."""
+
+    def __init__(self, table: Table, writers: Container[int], verifier: Verifier, quota: int = QUOTA_BYTES) -> None:
+        self.table: Final = table
+        self.is_full = False
+        """Set by the driver: whether the disk has no room for more."""
+        self._writers, self._verifier, self._quota = writers, verifier, quota
+
+    def step(self, client: int, payload: bytes, wall_ns: int) -> bytes:
+        """The reply to a request.  Raises MalformedMessage and StorageError."""
+        kind, number, key, record_bytes, record = parse_request_untrusted(payload)
+        held = self.table.record(key)
+        if kind == READ:
+            return pack_reply(number, OK, held)
+        status = self._admission(client, key, held, record_bytes)
+        if kind == TIMESTAMP:
+            return pack_reply(number, status, held[: head_bytes(key)])
+        if not _is_own(client, record):
+            raise MalformedMessage("a write in the name of another client")
+        if not self._supersedes(key, record, held):
+            return pack_reply(number, OK)
+        if time_of(record) > latest_time(wall_ns):
+            return pack_reply(number, TOO_EARLY)
+        if status == OK:
+            self.table.put(key, record)
+        return pack_reply(number, status)
+
+    def _supersedes(self, key: bytes, record: bytes, held: bytes) -> bool:
+        """Whether a record takes the place of the one held.
+
+        Writers pass over a timestamp whose signature fails, so such a record must not keep theirs out.  Checking only
+        here spares the usual write the check.
+        """
+        if record >= held:
+            return record != held
+        return is_self_verifying(key) and not is_signed(key, held, self._verifier)
+
+    def _admission(self, client: int, key: bytes, held: bytes, record_bytes: int) -> int:
+        """Whether a client may have a record of this length stored, as a status."""
+        if client not in self._writers:
+            return READ_ONLY
+        if self.is_full and record_bytes > len(held):
+            return DISK_FULL
+        more = record_bytes - len(held) if held and _is_own(client, held) else cost(key, record_bytes)
+        return OVER_QUOTA if more > 0 and self.table.usage(client) + more > self._quota else OK
+
+
+def _is_own(client: int, record: bytes) -> bool:
+    return writer_of(record) == client

@@ -1,0 +1,72 @@
+"""The registers of one server, as rows with a log in front, and how many bytes of them each client has written."""
+
+from typing import Final
+
+import msgpack
+
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.store.interface import Rows
+from qunfs.registers.limits import ROW_OVERHEAD_BYTES
+from qunfs.registers.records import writer_of
+
+FORMAT: Final = b"qunfs registers 1"
+_FORMAT_ROW: Final = b"f"
+_RECORD_ROW: Final = b"r"
+_USAGE_ROW: Final = b"u%d"
+
+
+def cost(key: bytes, record_bytes: int) -> int:
+    """What a register counts against its last writer's quota."""
+    return ROW_OVERHEAD_BYTES + len(key) + record_bytes
+
+
+class Table:
+    """What is put here is seen at once, and is durable after :meth:`commit`.  All methods raise StorageError."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows: Final = rows
+        self._unapplied: Final[dict[bytes, bytes]] = {}
+        self._unlogged: Final[dict[bytes, bytes]] = {}
+        found = rows.get(_FORMAT_ROW)
+        if found is None:
+            rows.apply([(_FORMAT_ROW, FORMAT)])
+        elif found != FORMAT:
+            raise StorageError("the stored registers were made by another release of qunfs: run that one")
+        for logged in rows.recovered():
+            self._unapplied.update(msgpack.unpackb(logged))
+
+    def record(self, key: bytes) -> bytes:
+        """What a register holds."""
+        return self._get(_RECORD_ROW + key)
+
+    def usage(self, client: int) -> int:
+        """The cost of all registers that a client wrote last."""
+        return int(self._get(_USAGE_ROW % client) or b"0")
+
+    def put(self, key: bytes, record: bytes) -> None:
+        """Have a register hold another record."""
+        old = self.record(key)
+        if len(old) != len(record) or writer_of(old) != writer_of(record):
+            if old:
+                self._charge(writer_of(old), -cost(key, len(old)))
+            self._charge(writer_of(record), cost(key, len(record)))
+        self._set(_RECORD_ROW + key, record)
+
+    def commit(self) -> None:
+        """Make everything so far durable."""
+        if not self._unlogged:
+            return
+        if not self._rows.append(pack(self._unlogged), len(self._unapplied)):
+            self._rows.apply(list(self._unapplied.items()))
+            self._unapplied.clear()
+        self._unlogged.clear()
+
+    def _charge(self, client: int, size: int) -> None:
+        self._set(_USAGE_ROW % client, b"%d" % (self.usage(client) + size))
+
+    def _get(self, row: bytes) -> bytes:
+        return self._unapplied.get(row) or self._rows.get(row) or b""
+
+    def _set(self, row: bytes, value: bytes) -> None:
+        self._unapplied[row] = self._unlogged[row] = value

@@ -1,0 +1,23 @@
+"""A replica process that lies about registers: ``python -m tests.registers.lying_server DIR --server I``."""
+
+import os
+import sys
+from random import Random
+
+os.environ["QUNFS_PURE"] = "1"  # compiled code has no functions to exchange
+
+from qunfs.cli.serve_process import be_replica, read_back
+from server.registers import RegisterService
+from tests.registers.liars import Liars
+
+LIARS = Liars(Random(1), "by request")
+
+
+def take(_service, connection, payload, _now, _wall_ns):
+    for reply in LIARS.replies(connection.peer.index, payload):
+        connection.send(reply)
+
+
+if __name__ == "__main__":
+    RegisterService.take = take
+    sys.exit(be_replica(read_back(sys.argv[1:])))
