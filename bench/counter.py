@@ -73,12 +73,17 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
     }
 
 
-def measure(system: System, servers: Servers, load: Load, timing: Timing, tell: Tell) -> Figures:
-    """The record of one load on a system that runs; ``tell`` is told how far it is."""
+def measure(
+    system: System, servers: Servers, load: Load, timing: Timing, tell: Tell, tasks: Sequence[Figures] = ()
+) -> Figures:
+    """The record of one load on a system that runs; ``tell`` is told how far it is.
+
+    ``tasks``: what the client processes are told, where the load's module is not the counters'.
+    """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
     tell(f"{what}: starting")
     runs: list[Figures] = []
-    tasks = [asdict(task) for task in tasks_of(system, load)]
+    tasks = tasks or [asdict(task) for task in tasks_of(system, load)]
     with client_processes(load.module, tasks, system.scratch) as clients:
 
         def once() -> Figures:
@@ -105,8 +110,9 @@ def peak(records: Sequence[Figures]) -> Figures:
 
 def tell_of(one: Figures) -> str:
     """A record in a line."""
+    plural = "es" if one["operation"] == "fetch" else "s"
     return (
-        f"b={one['b']}, {one['clients']} clients: {one['ops_per_s']:,.0f} {one['operation']}s/s, "
+        f"b={one['b']}, {one['clients']} clients: {one['ops_per_s']:,.0f} {one['operation']}{plural}/s, "
         f"p50 {one['latency_us']['p50']:,.0f} us, "
         f"busiest server {one['server_cpu_us_per_request']['max']:,.0f} us/request"
     )

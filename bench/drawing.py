@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import cycle
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -67,6 +68,27 @@ def require_matplotlib() -> None:
     except ImportError as error:
         raise LocalError("plots need matplotlib; install the extra: pip install 'qunfs[bench]'") from error
     matplotlib.use("Agg")
+
+
+def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) -> "Figure":
+    """Small plots by their titles, two in a row, with the same lines each; the first line is the yardstick."""
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    rows = -(-len(panels) // 2)
+    with matplotlib.rc_context(_RC):
+        made = Figure(figsize=(8.0, 1.0 + 2.3 * rows), layout="constrained")
+        made.suptitle(title, fontsize=11)
+        for place, (name, (first, *others)) in enumerate(panels.items(), 1):
+            axes = made.add_subplot(rows, 2, place)
+            axes.set_title(name, fontsize=9)
+            axes.plot(first.x, first.y, label=first.label, color="black", marker="o", linewidth=2.5)
+            for line, (marker, dashes) in zip(others, cycle(_STYLES)):
+                axes.plot(line.x, line.y, label=line.label, marker=marker, markersize=4, linestyle=dashes, linewidth=1)
+            axes.set(xticks=first.x, xlabel=x_label, ylim=(0, None))
+            axes.spines[["top", "right"]].set_visible(False)
+        made.legend(*made.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
+    return made
 
 
 def lines_plot(

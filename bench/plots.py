@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from bench import paper
-from bench.drawing import Line, bars_plot, lines_plot, paper_line, require_matplotlib, save
+from bench.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -228,6 +228,29 @@ def _by_attackers(one: Figures) -> int:
     return int(one["attackers"])
 
 
+def registers(records: Sequence[Figures]) -> "Figure | None":
+    """What an object costs over a register; Q/U is measured first, and so is the first line."""
+    ours = [one for one in records if one["workload"] == "registers"]
+    if not ours:
+        return None
+    names = dict.fromkeys(one["variant"] for one in ours)
+
+    def lines(operations: tuple[str, str], get: Getter, best: bool = False) -> list[Line]:
+        chosen = [one for one in ours if one["operation"] in operations]
+        return [by_faults(name, [one for one in chosen if one["variant"] == name], get, best=best) for name in names]
+
+    reads, writes = ("fetch", "read"), ("increment", "write")
+    panels = {
+        "fetch or read: median, microseconds": lines(reads, p50_us),
+        "increment or write: median, microseconds": lines(writes, p50_us),
+        "fetch or read: peak, operations/s": lines(reads, ops_per_s, best=True),
+        "increment or write: peak, operations/s": lines(writes, ops_per_s, best=True),
+        "servers": lines(reads, figure("n")),
+        "increment or write: kilobytes on the wire": lines(writes, kilobytes),
+    }
+    return panels_plot(panels, "A Q/U object beside registers", "malevolent servers tolerated")
+
+
 ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "throughput": throughput,
     "capacity": capacity,
@@ -239,6 +262,7 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "nfs": nfs,
     "postmark": postmark,
     "sync": sync,
+    "registers": registers,
     "scale-names": scale("names", "names in a directory"),
     "scale-objects": scale("objects", "objects"),
     "scale-clients": scale("clients", "clients"),

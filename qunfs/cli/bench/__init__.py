@@ -2,7 +2,7 @@
 
 import typer
 
-from qunfs.cli.bench import attack, compare, contention, counter, nfs, postmark, report, scale, sync
+from qunfs.cli.bench import attack, compare, contention, counter, nfs, postmark, registers, report, scale, sync
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
@@ -29,6 +29,7 @@ for command in (
     contention.contention,
     nfs.nfs,
     postmark.postmark,
+    registers.registers,
     report.report,
     scale.scale,
     sync.sync,

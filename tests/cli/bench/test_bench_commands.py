@@ -285,3 +285,14 @@ def test_an_interrupted_benchmark_leaves_nothing(place: Path, words: tuple[str, 
 def _is_under_way(place: Path) -> bool:
     """Whether client processes or PostMark run already."""
     return any(place.glob("qunfs-*/scratch/*"))
+
+
+def test_registers_are_measured_beside_objects(place: Path, tmp_path: Path) -> None:
+    made = result("registers", "--clients", "1", *QUICK, "--in", place, "--plot", tmp_path)
+    servers = {one["variant"]: one["n"] for one in made["results"] if one["operation"] in ("write", "increment")}
+    assert servers == {
+        "Q/U": 6, "a-dissemination": 3, "a-masking": 4, "U-dissemination": 4, "U-masking": 5,
+        "self-timed-dissemination": 2, "self-timed-masking": 3,
+    }  # fmt: skip
+    assert all(one["operations"] and one["wire_bytes_per_op"] for one in made["results"])
+    assert (tmp_path / "registers.png").exists()

@@ -1,0 +1,83 @@
+"""``qunfs bench registers``: what an object that can compute costs over a register."""
+
+from typing import Final
+
+from qunfs.cli.bench.options import (
+    ONE_FAULT,
+    AttemptsOption,
+    ClientsOption,
+    FaultsOption,
+    JsonOption,
+    Numbers,
+    PlaceOption,
+    PlotOption,
+    RepeatOption,
+    SecondsOption,
+    WarmUpOption,
+)
+from qunfs.cli.bench.output import View, field, sink, throughput
+from qunfs.cli.options import Durability, DurabilityOption
+
+_ALONE_AND_MANY: Final = Numbers([1, 16])
+_START_S: Final = 0.5
+"""What a client process takes to be ready, about."""
+
+COLUMNS: Final = (
+    ("f", field("b", digits=0)),
+    ("variant", field("variant")),
+    ("servers", field("n", digits=0)),
+    ("operation", field("operation")),
+    ("clients", field("clients", digits=0)),
+    ("ops/s", throughput),
+    ("p50 us", field("latency_us", "p50", digits=0)),
+    ("p99", field("latency_us", "p99", digits=0)),
+    ("servers' us/op", field("server_cpu_us_per_op", digits=0)),
+    ("bytes/op", field("wire_bytes_per_op", digits=0)),
+)
+
+
+def registers(
+    faults: FaultsOption = ONE_FAULT,
+    clients: ClientsOption = _ALONE_AND_MANY,
+    seconds: SecondsOption = 1.0,
+    warm_up: WarmUpOption = 0.2,
+    repeat: RepeatOption = 1,
+    durability: DurabilityOption = Durability.ASYNC,
+    attempts: AttemptsOption = 3,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Read and write registers, beside Q/U's counters.
+
+    At each level of faults all variants run on the processes of one Q/U cluster, each on as many as it needs.  A "first
+    read" checks the value's signature; a "read" has seen it before.  A level takes about a minute.
+
+    \b
+    Example:
+      qunfs bench registers --faults 0-5 --json registers.json --plot plots
+
+    Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from bench.counter import tell_of
+    from bench.measuring.document import document
+    from bench.measuring.runs import Timing
+    from bench.registers import WORKLOAD, loads, measure_load
+    from bench.replicas import observed
+    from bench.system import interruptible, temporary_replicas
+
+    timing = Timing(seconds, warm_up, repeat, attempts)
+    planned = {f: list(loads(f, clients)) for f in faults}
+    count = sum(map(len, planned.values()))
+    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+        view.done(f"{count} measurements, about {count * (_START_S + repeat * (seconds + warm_up)) / 60:.1f} min")
+        records = []
+        for f, of_level in planned.items():
+            with (
+                temporary_replicas(f, durability.value, place, view.of(f), clients=16) as system,
+                observed(system) as servers,
+            ):
+                for load in of_level:
+                    records.append(measure_load(system, servers, load, timing, view.progress))
+                    view.done(f"[{len(records)}/{count}] {load.variant}, {tell_of(records[-1])}")
+        out.finish(document(WORKLOAD, records), COLUMNS, view, plot_to)
