@@ -1,38 +1,54 @@
-"""The file system that pyfuse3 serves.
+"""The file system that pyfuse3 serves: one handler for each FUSE request.
+
+The handlers pass the work on:
+
+* ``name_lookup``: a name becomes an object
+* ``namespace_updates``: names are created, removed and renamed
+* ``getattr``, ``setattr``, ``xattrs``: attributes
+* ``readdir``: listings
+* ``file_io``: contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
-attributes (``default_permissions``) and by the replicas from the credentials.
+attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
+request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
 """
 
 import errno
-import os
-import stat
 from collections.abc import Sequence
 from itertools import count
-from typing import Final
+from typing import Any, Final
 
 import pyfuse3
 import trio
 
 from fuse_client import xattr_flags
-from fuse_client.attributes import unknown_entry
-from fuse_client.capabilities import caller_of, owner_of_new
+from fuse_client.attributes import AttributeCache
+from fuse_client.cache_updates import CacheUpdates, void_in_kernel
+from fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from fuse_client.contents import ContentStore
-from fuse_client.directories import OpenDirectory
-from fuse_client.errors import FORBIDDEN, StatusError, handler, prompt_handler
-from fuse_client.files import Handle
+from fuse_client.credentials import CredentialCache
+from fuse_client.directories import Directories, OpenDirectory
+from fuse_client.errors import handler, prompt_handler
+from fuse_client.file_io import FileIO
+from fuse_client.files import Files, Handle
+from fuse_client.getattr import AttributeReader
 from fuse_client.interrupts import interruptible
-from fuse_client.namespace import NamespaceOperations
+from fuse_client.name_cache import NameCache
+from fuse_client.name_lookup import LastLookup, NameLookup
+from fuse_client.namespace_updates import NamespaceUpdates
+from fuse_client.readdir import DirectoryReader
+from fuse_client.setattr import AttributeWriter
+from fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, entryplus3, fattr3, nfsstat3, sattr3
+from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
 
-_XATTR_SPACES: Final = (b"user.", b"trusted.")
-"""Namespaces that reach the service.  The kernel asks for security.capability at every write(2)."""
+_INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
+"""Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
 
 
-class QunfsOperations(NamespaceOperations):
-    """All request handlers: names and attributes, and here contents, listings and extended attributes."""
+class QunfsOperations(pyfuse3.Operations):
+    """The request handlers of one mount, and the numbers by which the kernel knows open files and directories."""
 
     supports_dot_lookup = True
     enable_writeback_cache = False  # sizes and times must be known here at every write
@@ -46,21 +62,48 @@ class QunfsOperations(NamespaceOperations):
         entry_timeout: float = 1.0,
         revalidate: bool = True,
     ) -> None:
-        """Time-outs in seconds; ``revalidate``: whether every open asks the service for attributes."""
-        super().__init__(
-            service, contents, attr_timeout=attr_timeout, entry_timeout=entry_timeout, revalidate=revalidate
-        )
+        """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
+        super().__init__()
+        self._service = service
         self._contents = contents
+        self._handles: dict[int, Handle] = {}
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
         self.started: Final = trio.Event()
         """Set when the kernel has begun to talk to the file system."""
 
+        self._credentials = credentials = CredentialCache()
+        self._capabilities = Capabilities(service)
+        self._cache = AttributeCache(attr_timeout)
+        names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
+        self._files = files = Files(contents, self._cache, names)
+        self._directories = directories = Directories(service, files, names)
+        self._last_lookup = LastLookup(self._cache.now)
+        caches = CacheUpdates(files, directories)
+
+        self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
+        self._attributes = attributes = AttributeReader(service, files, entry_timeout)
+        self._attribute_writer = AttributeWriter(
+            service, files, credentials, attributes, caches, self._io, self._handles
+        )
+        self._name_lookup = NameLookup(
+            service,
+            files,
+            directories,
+            attributes,
+            self._last_lookup,
+            entry_timeout=entry_timeout,
+            revalidate=revalidate,
+        )
+        self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches)
+        self._directory_reader = DirectoryReader(directories, attributes, self._capabilities)
+        self._xattrs = ExtendedAttributes(service, files, credentials, caches)
+
     def init(self) -> None:
         self.started.set()
 
     async def close(self) -> None:
-        """Report what handles have written that are still open."""
+        """Report the writes to files that are still open."""
         await self._io.close()
 
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
@@ -76,9 +119,123 @@ class QunfsOperations(NamespaceOperations):
         data.f_namemax = NAME_MAX
         return data
 
+    async def other_context(
+        self, request: str, arguments: Sequence[Any], ctx: pyfuse3.RequestContext, status: nfsstat3
+    ) -> pyfuse3.RequestContext | AsSuperuser | None:
+        """The context in which :func:`handler` retries a refused request; None if the refusal stands.
+
+        It is the caller's own if its groups have changed, or the superuser's if a capability allows the request.
+        """
+        if self._credentials.renew(ctx):
+            return ctx
+        caller = self._credentials.of(ctx)
+        if await self._capabilities.allow(request, arguments, status, ctx.pid, caller):
+            return AsSuperuser(ctx, caller)
+        return None
+
+    # --- attributes ---------------------------------------------------------------------------------------------------
+
+    @handler
+    async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        cached = self._cache.fresh(inode)
+        if cached is not None:
+            return self._attributes.entry(*cached)
+        began = self._cache.now()
+        attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
+        if asked >= began:  # fetched just now, perhaps for the permission check of an open
+            self._last_lookup.record(inode, ctx.pid, asked)
+        return self._attributes.entry(attributes, asked)
+
+    @handler
+    async def setattr(
+        self,
+        inode: int,
+        attr: pyfuse3.EntryAttributes,
+        fields: pyfuse3.SetattrFields,
+        fh: int | None,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+
+    # --- names --------------------------------------------------------------------------------------------------------
+
+    async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        try:
+            return await self._lookup(parent_inode, name, ctx)
+        except pyfuse3.FUSEError as error:
+            kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
+            if kept is None:
+                raise
+            return kept
+
+    @handler
+    async def _lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        credentials = self._credentials.of(ctx)
+        if name == b".":
+            return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
+        known = self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
+        if known is not None:
+            return known
+        return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)
+
+    @handler
+    async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        asked = self._cache.now()
+        result = await self._service.readlink(self._credentials.of(ctx), inode)
+        self._files.check(result.status, inode)
+        if result.symlink_attributes is not None:
+            self._files.learn(result.symlink_attributes, asked)
+            self._files.accessed(result.symlink_attributes)
+        return result.data
+
+    @handler
+    async def mknod(
+        self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.mknod(parent_inode, name, mode, rdev, ctx)
+
+    @handler
+    async def mkdir(
+        self, parent_inode: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.mkdir(parent_inode, name, mode, ctx)
+
+    @handler
+    async def symlink(
+        self, parent_inode: int, name: bytes, target: bytes, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.symlink(parent_inode, name, target, ctx)
+
+    @handler
+    async def link(
+        self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.link(inode, new_parent_inode, new_name, ctx)
+
+    @handler
+    async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._namespace.unlink(parent_inode, name, ctx)
+
+    @handler
+    async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._namespace.rmdir(parent_inode, name, ctx)
+
+    @handler
+    async def rename(
+        self,
+        parent_inode_old: int,
+        name_old: bytes,
+        parent_inode_new: int,
+        name_new: bytes,
+        flags: int,
+        ctx: pyfuse3.RequestContext,
+    ) -> None:
+        await self._namespace.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx)
+
     # --- contents -----------------------------------------------------------------------------------------------------
 
-    def _number(self, handle: Handle, thread: int) -> int:
+    def _register(self, handle: Handle, thread: int) -> int:
+        """Give a new handle the number by which the kernel will refer to it."""
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
@@ -89,23 +246,16 @@ class QunfsOperations(NamespaceOperations):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
-        asked = self._cache.now()
-        attributes = sattr3(mode=stat.S_IMODE(mode), uid=owner_of_new(ctx))
-        with self._changing((parent_inode, name)):
-            result = await self._service.create(credentials, parent_inode, name, createmode3.GUARDED, attributes)
-            if result.status == nfsstat3.NFS3ERR_EXIST and not flags & os.O_EXCL:
-                # Another mount was faster than the kernel's lookup: ESTALE makes the kernel look again and open.
-                raise pyfuse3.FUSEError(errno.ESTALE)
-            made = self._created(parent_inode, name, result, asked)
+        made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._io.opened_new(made, caller_of(ctx, credentials), flags)
-        return pyfuse3.FileInfo(fh=self._number(handle, ctx.pid)), self._entry(made, asked)
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid)), self._attributes.entry(made, asked)
 
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
-        handle = await self._io.open(inode, flags, credentials, self._just_looked_up(inode, ctx.pid))
+        handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
         handle.credentials = caller_of(ctx, credentials)
-        return pyfuse3.FileInfo(fh=self._number(handle, ctx.pid))
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid))
 
     @prompt_handler
     def read(self, fh: int, off: int, size: int) -> bytes:
@@ -123,7 +273,7 @@ class QunfsOperations(NamespaceOperations):
                 await self._io.flush(handle.file)
 
     @handler
-    async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size travels either way
+    async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
         handle = self._handles[fh]
         with interruptible(handle.thread):
             await self._io.fsync(handle)
@@ -137,38 +287,13 @@ class QunfsOperations(NamespaceOperations):
     @prompt_handler
     def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         number = next(self._numbers)
-        self._credentials.renew(ctx)  # what it reads later comes without a context that could be looked at again
+        self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
         self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
         return number
 
     @handler
     async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
-        listing = self._listings[fh]
-        with interruptible(listing.thread):
-            entries, asked = await self._page(listing, start_id)
-        for entry in entries:
-            if entry.name_attributes is None:
-                shown = unknown_entry(entry.fileid, entry.type)
-            else:
-                shown = self._entry(*self._newest(entry.name_attributes, asked), asked)
-            if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
-                return
-
-    async def _page(self, listing: OpenDirectory, start_id: int) -> tuple[Sequence[entryplus3], float]:
-        try:
-            return await self._directories.after(listing, start_id)
-        except StatusError as error:
-            reader, refused = listing.credentials, error.status
-            if refused not in FORBIDDEN:
-                raise
-            if not await self._capabilities.allow("readdir", [listing.object], refused, listing.thread, reader):
-                raise
-        listing.credentials = reader._replace(uid=0)
-        return await self._directories.after(listing, start_id)
-
-    def _newest(self, attributes: fattr3, asked: float) -> tuple[fattr3, float]:
-        cached = self._cache.fresh(attributes.fileid)
-        return (attributes, asked) if cached is None else cached
+        await self._directory_reader.readdir(self._listings[fh], start_id, token)
 
     async def fsyncdir(self, fh: int, datasync: bool) -> None:
         pass  # updates are as durable as they get when they are answered
@@ -180,43 +305,22 @@ class QunfsOperations(NamespaceOperations):
     # --- extended attributes ------------------------------------------------------------------------------------------
 
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
-        _require_served(name)
+        require_served(name)
         with xattr_flags.noticing(ctx):
             return await self._getxattr(inode, name, ctx)
 
     @handler
     async def _getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
-        result = await self._service.getxattr(self._credentials.of(ctx), inode, name)
-        self._files.check(result.status, inode)
-        return result.value
+        return await self._xattrs.getxattr(inode, name, ctx)
 
     @handler
     async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> None:
-        _require_served(name)
-        asked = self._cache.now()
-        with self._changing(objects=(inode,)):
-            result = await self._service.setxattr(
-                self._credentials.of(ctx), inode, name, value, xattr_flags.flag_of(ctx)
-            )
-        self._files.check(result.status, inode)
-        self._changed_itself(inode, result.obj_wcc, asked)
+        await self._xattrs.setxattr(inode, name, value, ctx)
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        result = await self._service.listxattr(self._credentials.of(ctx), inode)
-        self._files.check(result.status, inode)
-        return result.names
+        return await self._xattrs.listxattr(inode, ctx)
 
     @handler
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        _require_served(name)
-        asked = self._cache.now()
-        with self._changing(objects=(inode,)):
-            result = await self._service.removexattr(self._credentials.of(ctx), inode, name)
-        self._files.check(result.status, inode)
-        self._changed_itself(inode, result.obj_wcc, asked)
-
-
-def _require_served(name: bytes) -> None:
-    if not name.startswith(_XATTR_SPACES):
-        raise pyfuse3.FUSEError(errno.EOPNOTSUPP)
+        await self._xattrs.removexattr(inode, name, ctx)

@@ -2,19 +2,9 @@
 
 import pytest
 
-from fuse_client.namespace import JUST_NOW_S, NamespaceOperations
+from fuse_client.name_lookup import JUST_NOW_S, LastLookup
 
 ASKED = 100.0
-
-
-class _Cache:
-    """A clock, which is all that is asked of it here."""
-
-    def __init__(self, now: float) -> None:
-        self._now = now
-
-    def now(self) -> float:
-        return self._now
 
 
 @pytest.mark.parametrize(
@@ -27,7 +17,6 @@ class _Cache:
     ],
 )
 def test_only_the_same_process_at_once_on_the_same_file(inode: int, pid: int, now: float, believed: bool) -> None:
-    operations = object.__new__(NamespaceOperations)
-    operations._cache = _Cache(now)
-    operations._last_lookup = (7, 11, ASKED)
-    assert operations._just_looked_up(inode, pid) is believed
+    last = LastLookup(lambda: now)
+    last.record(7, 11, ASKED)
+    assert last.was_just_now(inode, pid) is believed
