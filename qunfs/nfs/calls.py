@@ -16,14 +16,17 @@ from qunfs.protocol.model.packing import pack
 ATTEMPTS: Final = 256
 """How often a procedure starts over because what it had read was no longer so; JUKEBOX after that.
 
-Each time another client's change came between, so that somebody gets on; bounded, for they may be malevolent.
+Each new start means that another client has made progress.  There is a bound because that client may be malevolent.
 """
 
 NEAR_MAX: Final = 4
 """So many directories in a directory share its preferred quorum: as many as files are often moved between."""
 
 _FULL_KEPT: Final = 4096
-"""Directories remembered for having so many; for one that is forgotten, the next one made in it shares its quorum."""
+"""How many full directories are remembered.  Forgetting one lets one more subdirectory share its quorum."""
+
+_RESIDUE_BITS: Final = 32
+"""Random bits that pick a preferred quorum: enough to be uniform modulo any number of servers."""
 
 _BLOCK_BYTES: Final = 512
 
@@ -129,7 +132,7 @@ class Procedures:
     def __init__(self, core: QueryUpdate, n: int, randbits: Callable[[int], int]) -> None:
         self._core, self._n, self._randbits = core, n, randbits
         self._full: dict[int, None] = {}
-        """Directories that were last seen to have as many others in them as share their preferred quorum."""
+        """Directories last seen with NEAR_MAX subdirectories or more."""
 
     def _new_file(self, directory: int) -> int:
         """An id for a file in a directory: it shares the directory's preferred quorum."""
@@ -137,8 +140,12 @@ class Procedures:
 
     def _new_directory(self, parent: int) -> int:
         """An id for a directory: the first few in another share its preferred quorum, the rest spread over all."""
-        residue = self._randbits(32) if parent == ROOT or parent in self._full else parent
+        residue = parent if self._shares_quorum(parent) else self._randbits(_RESIDUE_BITS)
         return new_id(residue % self._n, self._n, True, self._randbits)
+
+    def _shares_quorum(self, parent: int) -> bool:
+        """Sharing saves replicas fetches, but the root and wide directories must spread the work over all servers."""
+        return parent != ROOT and parent not in self._full
 
     def _saw_directory(self, obj: int, seen: fattr3 | None) -> None:
         """Remember whether a directory has few or many others in it."""

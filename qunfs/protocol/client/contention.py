@@ -7,9 +7,9 @@ from qunfs.protocol.client.context import ClientContext
 from qunfs.protocol.model.messages import AskTurns
 
 _LOSSES: Final = 8
-"""Clients that meet at an object now and then lose less often; by turns, they would wait for who does nothing."""
+"""Losses before a client asks for turns.  Clients that rarely meet stay below it: turns would only slow them down."""
 _REGAINED: Final = 3
-"""So many losses an update makes up for that is done: who is let through rarely does not get on."""
+"""Losses that a finished update cancels.  Not all of them, or rivals could starve a client by yielding rarely."""
 _OBJECTS_KEPT: Final = 4_096
 
 
@@ -36,7 +36,7 @@ def got_on(context: ClientContext, objects: Iterable[int]) -> None:
 
 
 def take_turn(context: ClientContext, objects: Iterable[int]) -> None:
-    """Have nobody else change what is read from now on, if it is this client's turn."""
+    """If it is this client's turn, claim it, so that nobody else changes the objects while it reads them."""
     _tell(context, AskTurns(tuple(objects), False))
 
 

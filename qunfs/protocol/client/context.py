@@ -1,4 +1,4 @@
-"""Operations of a client as generators: what they may wait for, and what all of one client's share."""
+"""Operations of a client as generators: what they may wait for, and the state that they share."""
 
 from collections import defaultdict
 from collections.abc import Callable, Generator
@@ -18,6 +18,8 @@ from qunfs.protocol.model.quorum import QuorumSystem
 BACKOFF_FIRST_S: Final = 0.001
 """The paper's first back-off period (section 4.3, contention); it doubles at each back-off."""
 BACKOFF_MAX_S: Final = 0.128
+_DOUBLINGS_MAX: Final = 20
+"""Far beyond BACKOFF_MAX_S; it only keeps the shift small."""
 
 
 class Pause:
@@ -65,7 +67,7 @@ class ClientContext:
     quorums: QuorumSystem
     registry: Registry
     uniform: Callable[[], float]
-    """Chance in [0, 1)."""
+    """A random number in [0, 1)."""
     wall_ns: Callable[[], int]
     limits: Limits
     rpc: QuorumRpc
@@ -77,12 +79,12 @@ class ClientContext:
     sequence: int = 0
     """That of the last update."""
     losses: dict[int, int] = field(default_factory=dict)
-    """By object how often others were in the way, about; see :mod:`qunfs.protocol.client.contention`."""
+    """By object, roughly how often other clients were in the way; see :mod:`qunfs.protocol.client.contention`."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
-        """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), so many times as long."""
+        """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""
         self.counters["backoffs"] += 1
-        period = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * (1 << min(attempt, 20)))
+        period = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * (1 << min(attempt, _DOUBLINGS_MAX)))
         return Pause(stretch * period * (0.5 + self.uniform()))
 
 
@@ -112,9 +114,9 @@ class _Ask(Phase):
         """Nothing to remember."""
 
     def judge(self, _final: bool) -> Reply | None:
-        for alike in self.alike:
-            if type(alike.reply) is self._wanted:
-                return alike.reply
+        for matching in self.alike:
+            if type(matching.reply) is self._wanted:
+                return matching.reply
         return None
 
 

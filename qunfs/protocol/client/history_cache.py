@@ -70,7 +70,7 @@ class HistoryCache:
         return {server: held.history for held in self.of(obj) for server in servers_of(held.servers)}
 
     def authenticated(self, obj: int, least: bool = True) -> dict[int, ReplicaHistory]:
-        """Those that are held with MACs and can be shown to others for all that is known of their servers and times.
+        """The histories that can be shown: held with MACs, and not left out for their server or their time.
 
         ``least``: what is shown is to be a view, so that late times are not left out when no quorum would remain.
         """
@@ -95,7 +95,7 @@ class HistoryCache:
         return vectors
 
     def note(self, objects: Iterable[int], shown: Iterable[Shown], servers: int, vectors: Vectors, at: int = 0) -> int:
-        """Remember what some servers have shown of some objects, with MACs that begin there; where the next begin.
+        """Remember the histories that some servers showed, whose MACs begin at offset ``at``; the offset after them.
 
         ``vectors`` may come to hold those of more servers later.
         """

@@ -21,7 +21,7 @@ class Told:
         self.chosen: Final = chosen
         self.servers = 0
         self.likes = 0
-        """Those of which the client held the same when the cache had changed so often."""
+        """The servers with the same cached histories; valid while ``changes`` equals the cache's count."""
         self.changes = -1
         self.payload = b""
 
@@ -109,9 +109,10 @@ class Reading(Phase):
                 at = self._cache.note((followed.obj,), (followed.history,), servers, alike.vectors, at)
 
     def shown(self, place: int, shown: Sequence[Shown], servers: int) -> list[tuple[Told, int, list[ReplicaHistory]]]:
-        """The histories that these mean, where "unchanged" is what a server was told; by servers told the same.
+        """The histories of a reply with "unchanged" resolved, for each group of servers that were told the same.
 
-        ``place`` is that of the first object among those of all items.  Without servers that say so without ground.
+        ``place`` is that of the first object among those of all items.  A server is left out if it says "unchanged"
+        of a history that the client did not claim to hold.
         """
         meant: list[tuple[Told, int, list[ReplicaHistory]]] = []
         for told in self._told:

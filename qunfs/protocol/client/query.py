@@ -1,10 +1,15 @@
 """Queries until their answers count, repairs in between (Figure 3, ``c_fetch``, lines 400-406)."""
 
+from typing import Final
+
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.operation import Call, Code, Operation
+
+_QUICK_RETRIES: Final = 2
+"""Rounds repeated without a back-off: a second read, or one by version, need not mean contention."""
 
 
 def fetch(context: ClientContext, calls: list[Call]) -> Running:
@@ -27,7 +32,7 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
 
 
 def _why(code: Code, operation: Operation) -> str:
-    """For people: replicas tell a client that may not act for somebody no more than that they take no such query."""
+    """A refusal in words.  Replicas give the same code for a bad argument and for credentials that are not allowed."""
     if code is not Code.BAD_ARGUMENT:
         return code.name.lower().replace("_", " ")
     uid, gid, _ = operation.credentials
@@ -72,18 +77,13 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         pending = [item for item in pending if item.result is None]
         if not pending:
             break
-        unsettled = [
-            item
-            for item in pending
-            if item.at is None and item.seen is None and (not item.everyone_whole or item in asked_for_all)
-            if not item.put_off
-        ]
+        unsettled = [item for item in pending if _needs_repair(item, item in asked_for_all)]
         if unsettled:
             yield from _make_answerable(context, unsettled)
         elif any(item.put_off for item in pending):
             continue  # there is room for some of them in each reply
         attempt += 1
-        if attempt > 2:
+        if attempt > _QUICK_RETRIES:
             for item in pending:
                 item.at = None
             yield context.backoff(attempt)
@@ -92,6 +92,13 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             followed = _item(context, item.child)
             yield from _fetch(context, [followed])
             item.followed = followed.result
+
+
+def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:
+    """Whether merely asking again cannot help: by version, as a second read, with more room, or for whole answers."""
+    if item.at is not None or item.seen is not None or item.put_off:
+        return False
+    return all_were_asked_whole or not item.everyone_whole
 
 
 def _make_answerable(context: ClientContext, items: list[Item]) -> Running:

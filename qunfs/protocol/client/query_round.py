@@ -19,7 +19,7 @@ from qunfs.protocol.client.query_rule import (
 )
 from qunfs.protocol.model.history import ObjectHistorySet
 from qunfs.protocol.model.messages import QueryItem, QueryReply, rows_digest
-from qunfs.protocol.model.operation import Answer, Call, Code, Method, Operation
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
@@ -99,7 +99,7 @@ class QueryRound(Reading):
         super().__init__("QUERY", order, cache, tuple(objects), want_auth, whole_from)
         self._quorums, self._items, self._views_max = quorums, items, views_max
         self.contradicted = 0
-        """The servers that more than can lie contradict."""
+        """The servers whose answer differs from the one that counts."""
 
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
         items, place = [], 0
@@ -113,14 +113,14 @@ class QueryRound(Reading):
         return tuple(items)
 
     def put_off(self) -> int:
-        return mask_of([s for a in self.alike if not isinstance(a.reply, QueryReply) for s in servers_of(a.servers)])
+        return mask_of([s for m in self.alike if not isinstance(m.reply, QueryReply) for s in servers_of(m.servers)])
 
     def judge(self, final: bool) -> bool | None:
         """Settle what can be settled; True when all is, or when nobody else will reply soon."""
         answered = 0
-        for alike in self.alike:
-            if isinstance(alike.reply, QueryReply):
-                answered |= alike.servers
+        for matching in self.alike:
+            if isinstance(matching.reply, QueryReply):
+                answered |= matching.servers
         if not self._quorums.contains_quorum(answered):
             return None
         done, place = True, 0
@@ -136,17 +136,17 @@ class QueryRound(Reading):
         whole: dict[bytes, bytes] = {}
         parts: Parts = []
         full = 0
-        for alike in self.alike:
-            if not isinstance(alike.reply, QueryReply):
+        for matching in self.alike:
+            if not isinstance(matching.reply, QueryReply):
                 continue
-            result = alike.reply.results[index]
+            result = matching.reply.results[index]
             if result.code is Code.LATER:
-                full |= alike.servers
+                full |= matching.servers
                 continue
-            for told, servers, histories in self.shown(place, result.histories, alike.servers):
+            for told, servers, histories in self.shown(place, result.histories, matching.servers):
                 answer = result.answer
                 came_whole = self._all_whole[index] or told.chosen
-                if item.call.large and came_whole and result.code in (Code.OK, Code.FAILED):
+                if item.call.large and came_whole and _is_answer(result.code):
                     whole[answer_digest(answer)] = answer
                     answer = answer_digest(answer)
                 joint: list[Fresh] = []
@@ -172,8 +172,8 @@ class QueryRound(Reading):
             if agreed is not None:
                 if len(joint) == 1:
                     return agreed
-                item.seen = tuple([fresh.lt for fresh in joint])
-                if item.seen == self._seen_before[index] or servers == (1 << self._quorums.n) - 1:
+                item.seen = _versions(joint)
+                if self._is_second_read(index, item.seen) or servers == (1 << self._quorums.n) - 1:
                     return agreed
                 return Unsettled()
         replies = {server: joint for joint, servers in parts for server in servers_of(servers)}
@@ -201,9 +201,13 @@ class QueryRound(Reading):
         histories = {server: [f.history for f in fresh] for server, fresh in replies.items()}
         versions = newest_snapshot(self._quorums, objects, histories, evidence, self._views_max)
         item.seen = versions
-        if versions is None or versions != self._seen_before[index]:
+        if versions is None or not self._is_second_read(index, versions):
             return Unsettled()
         return _agreement_at(self._quorums, versions, replies) or Named(versions)
+
+    def _is_second_read(self, index: int, versions: Versions) -> bool:
+        """Versions are a snapshot when two successive reads find them: a quorum does not reply at one instant."""
+        return versions == self._seen_before[index]
 
     def _evidence(self, objects: Iterable[int]) -> tuple[ObjectHistorySet, ...]:
         held = [(obj, self._cache.histories(obj)) for obj in objects]
@@ -215,7 +219,7 @@ class QueryRound(Reading):
         return sorted({sibling for head in heads for sibling in head.objects} - set(objects))
 
     def _take(self, index: int, item: Item, agreed: Agreed, whole: dict[bytes, bytes]) -> None:
-        if item.call.large and agreed.code in (Code.OK, Code.FAILED):
+        if item.call.large and _is_answer(agreed.code):
             if agreed.answer not in whole:
                 item.everyone_whole = True
                 return
@@ -225,16 +229,16 @@ class QueryRound(Reading):
         target = follow(agreed.answer) if follow is not None and agreed.code is Code.OK else None
         if target is not None:
             obj, kind, name = target
-            item.child = Call(name, ((obj, kind),), b"\xc0", item.call.credentials, version=item.call.version)
+            item.child = Call(name, ((obj, kind),), NO_ARGUMENT, item.call.credentials, version=item.call.version)
             item.followed = self._followed(index, obj)
 
     def _followed(self, index: int, obj: int) -> Agreed | None:
         """The answer on the object that the query's answer names, if those that came along count."""
         parts: Parts = []
-        for alike in self.alike:
-            child = alike.reply.results[index].followed if isinstance(alike.reply, QueryReply) else None
+        for matching in self.alike:
+            child = matching.reply.results[index].followed if isinstance(matching.reply, QueryReply) else None
             if child is not None and child.history.history is not None and child.obj == obj:
-                parts.append(((Fresh(child.history.history, child.lt, child.code, child.answer),), alike.servers))
+                parts.append(((Fresh(child.history.history, child.lt, child.code, child.answer),), matching.servers))
         if len(parts) > 1:
             parts = _merged(parts)
         if len(parts) == 1:
@@ -246,21 +250,29 @@ class QueryRound(Reading):
         return judgement if isinstance(judgement, Agreed) else None
 
 
+def _is_answer(code: Code) -> bool:
+    """Whether the method was run, and not refused."""
+    return code is Code.OK or code is Code.FAILED
+
+
+def _versions(joint: tuple[Fresh, ...]) -> Versions:
+    return tuple([fresh.lt for fresh in joint])
+
+
 def _contradicted(parts: Parts, agreed: Agreed) -> int:
     """The servers that ran the same query on the same versions and say that something else came of it.
 
     Refusals are no answers, and are not the same from servers that were asked for digests.
     """
-    ran = (Code.OK, Code.FAILED)
     right = (agreed.code, agreed.answer)
     at: Versions = ()
     for joint, servers in parts:
         if servers & agreed.servers and (joint[0].code, joint[0].answer) == right:
-            at = tuple([fresh.lt for fresh in joint])
+            at = _versions(joint)
     wrong = 0
     for joint, servers in parts:
         told = (joint[0].code, joint[0].answer)
-        if told != right and told[0] in ran and agreed.code in ran and tuple([fresh.lt for fresh in joint]) == at:
+        if told != right and _is_answer(told[0]) and _is_answer(agreed.code) and _versions(joint) == at:
             wrong |= servers
     return wrong
 
@@ -275,4 +287,4 @@ def _merged(parts: Parts) -> Parts:
 
 def _agreement_at(quorums: QuorumSystem, versions: Versions, replies: dict[int, tuple[Fresh, ...]]) -> Agreed | None:
     """The answer that more servers than can lie gave at these versions."""
-    return agreement(quorums, {s: joint[0] for s, joint in replies.items() if tuple(f.lt for f in joint) == versions})
+    return agreement(quorums, {s: joint[0] for s, joint in replies.items() if _versions(joint) == versions})

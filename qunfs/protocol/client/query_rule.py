@@ -1,4 +1,4 @@
-"""When a query's answers count (DESIGN section 3, "Queries"; paper section 3.5, optimistic query execution).
+"""When a query's answers count (docs/protocol.md, "The query rule"; paper section 3.5, optimistic query execution).
 
 An answer counts when, in some quorum V of fresh replies, its version c is proven and held by more servers than can lie,
 and no later version can have been established: for every later non-barrier record d, the servers of V with d and those
@@ -78,11 +78,25 @@ def newest_established(
         doubtful |= mask
     servers.sort(key=lambda s: doubtful >> s & 1)
     for view in quorums.views_within(servers, views_max):
-        if not quorums.exceeds_malevolent(holders & view) or quorums.contains_repairable(beyond & view):
-            continue
-        if not any(quorums.contains_repairable((mask | beyond) & view) for mask in later):
+        if _is_newest_in(quorums, view, holders, later, beyond):
             return newest
     return None
+
+
+def _is_newest_in(quorums: QuorumSystem, view: int, holders: int, later: list[int], beyond: int) -> bool:
+    """The query rule for one quorum: a correct server holds the version, and no later one can be established.
+
+    ``later`` has the holders of each later version.  The servers ``beyond`` have a later base, so they may have held
+    any of these and pruned it.
+    """
+    if not quorums.exceeds_malevolent(holders & view) or quorums.contains_repairable(beyond & view):
+        return False
+    return not any(quorums.contains_repairable((mask | beyond) & view) for mask in later)
+
+
+def _computed_at(replies: Mapping[int, Fresh], version: LogicalTimestamp) -> dict[int, Fresh]:
+    """Only answers from the settled version count, however many servers agree on another."""
+    return {server: fresh for server, fresh in replies.items() if fresh.lt == version}
 
 
 def judge(
@@ -99,7 +113,7 @@ def judge(
     record = newest_established(quorums, obj, histories, evidence, views_max)
     if record is None:
         return Unsettled()
-    agreed = agreement(quorums, {s: f for s, f in replies.items() if f.lt == record.src})
+    agreed = agreement(quorums, _computed_at(replies, record.src))
     return Named((record.src,)) if agreed is None else agreed
 
 
@@ -120,7 +134,7 @@ def unanimous_answer(quorums: QuorumSystem, joint: Sequence[Fresh], servers: int
 
 
 def agreement(quorums: QuorumSystem, replies: Mapping[int, Fresh]) -> Agreed | None:
-    """The answer that more servers gave than can lie; to a refusal also those may agree that know older rights."""
+    """The answer that more servers gave than can lie; a refusal takes more, as some may know outdated rights."""
     votes: dict[tuple[Code, bytes], int] = {}
     for server, fresh in replies.items():
         if fresh.code is Code.NO_VERSION:

@@ -36,6 +36,14 @@ SLOW_FOR_S: Final = 2.0
 """How long a server is asked last that missed a probe deadline, or replied much later than others."""
 SLOW_TIMES: Final = 8.0
 """Much later: so many times as late, and by SETTLE_MIN_S at least."""
+_PROBE_ROUND_TRIPS: Final = 8
+"""Further servers are asked when a reply takes this many usual round trips."""
+_FIRST_ROUND_TRIP_S: Final = 0.002
+"""The estimate before anything has been measured."""
+_SMOOTHING: Final = 16
+"""The estimate is a moving average over about this many round trips."""
+_NUMBER_MAX: Final = 0xFFFFFFFF
+"""Request numbers have 32 bits on the wire."""
 
 
 class MatchingReplies:
@@ -83,7 +91,7 @@ class Phase(metaclass=ABCMeta):
         self.replied = self.replies = 0
         """The bitmap of the servers that have replied, and how many they are."""
         self.renewed = False
-        """Whether nobody takes the MACs any more that it began with."""
+        """Whether the MACs that it began with have become invalid."""
         self.asked: dict[int, float] = {}
         self.number = self.wanted = self.sufficient = 0
         self.probe_at = self.resend_at = 0.0
@@ -110,14 +118,14 @@ class Phase(metaclass=ABCMeta):
 
     def take_untrusted(self, server: int, payload: bytes, servers: int) -> None:
         """Keep a server's reply, in place of any earlier one of its.  Raises MalformedMessage."""
-        for alike in self.alike:
-            if payload.startswith(alike.head):
+        for matching in self.alike:
+            if payload.startswith(matching.head):
                 break
         else:
             kind, _, end = reply_head_untrusted(payload)
             reply = parse_reply_body_untrusted(kind, payload[BODY_HEADER.size : end], self.objects, self.expected)
-            alike = MatchingReplies(payload[:end], reply, end + pending_vectors(reply) * servers * MAC_BYTES)
-        if len(payload) != alike.length:
+            matching = MatchingReplies(payload[:end], reply, end + pending_vectors(reply) * servers * MAC_BYTES)
+        if len(payload) != matching.length:
             raise MalformedMessage("more or fewer vectors of MACs than histories")
         bit = 1 << server
         if self.replied & bit:
@@ -125,10 +133,10 @@ class Phase(metaclass=ABCMeta):
         else:
             self.replied |= bit
             self.replies += 1
-        alike.vectors[server] = payload[len(alike.head) :]
-        if not alike.servers:
-            self.alike.append(alike)
-        alike.servers |= bit
+        matching.vectors[server] = payload[len(matching.head) :]
+        if not matching.servers:
+            self.alike.append(matching)
+        matching.servers |= bit
 
     def begin_anew(self) -> None:
         """What has been replied is of no use any more: everybody can be asked again."""
@@ -139,17 +147,17 @@ class Phase(metaclass=ABCMeta):
         self.settle_at = math.inf
 
     def _forget(self, server: int) -> None:
-        for alike in self.alike:
-            alike.servers &= ~(1 << server)
-            alike.noted &= ~(1 << server)
-        self.alike = [alike for alike in self.alike if alike.servers]
+        for matching in self.alike:
+            matching.servers &= ~(1 << server)
+            matching.noted &= ~(1 << server)
+        self.alike = [matching for matching in self.alike if matching.servers]
 
     def note_new(self) -> None:
         """Have :meth:`note` see what it has not seen."""
-        for alike in self.alike:
-            if alike.servers != alike.noted:
-                self.note(alike, alike.servers & ~alike.noted)
-                alike.noted = alike.servers
+        for matching in self.alike:
+            if matching.servers != matching.noted:
+                self.note(matching, matching.servers & ~matching.noted)
+                matching.noted = matching.servers
 
 
 class QuorumRpc:
@@ -169,11 +177,11 @@ class QuorumRpc:
         """Those that have said nothing at all since."""
         self.silent_again: list[int] = []
         """Servers that were late, had their time, and were late again with nothing said in between."""
-        self._round_trip = 0.002
+        self._round_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
         """Servers that had not replied when a phase was judged for good."""
         self._hasty = 0
-        """How often one of those did reply: so many doublings longer it takes until one is judged."""
+        """How often one of those replied after all; each time doubles the wait before a final judgement."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.finished: list[tuple[Phase, Any]] = []
         self.counters: defaultdict[str, int] = defaultdict(int)
@@ -245,7 +253,7 @@ class QuorumRpc:
         self._ask(phase, now)
 
     def _number(self, phase: Phase) -> None:
-        phase.number, self._next_number = self._next_number, self._next_number % 0xFFFFFFFF + 1
+        phase.number, self._next_number = self._next_number, self._next_number % _NUMBER_MAX + 1
         self._phases[phase.number] = phase
 
     def cancel(self, phase: Phase) -> None:
@@ -274,8 +282,8 @@ class QuorumRpc:
             more = self._quorums.to_ask(prompt, order, phase.wanted - hopeful)
             self._send(phase, more, now)
         if not more and now < phase.probe_at:
-            return  # nobody has more time because others come and go
-        patience = max(8 * self._round_trip, 2 * self._settling_s())
+            return  # connections that come and go must not postpone the probe
+        patience = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
         if patience < PROBE_MIN_S:
             patience = PROBE_MIN_S
         phase.probe_at = now + (patience if patience < PROBE_MAX_S else PROBE_MAX_S)
@@ -347,15 +355,24 @@ class QuorumRpc:
             del self._phases[phase.number]
             self.finished.append((phase, outcome))
             return
-        if phase.everyone and phase.settle_at == math.inf and self._quorums.contains_quorum(phase.replied):
-            phase.settle_at = now + max(self._settling_s(), (now - max(phase.asked.values())) / 2)
+        if phase.everyone:
+            self._limit_wait(phase, now)
         if all(phase.replied >> s & 1 or s not in self.reachable for s in phase.asked):
-            phase.wanted = min(self._quorums.n, max(phase.wanted, replies) + 1)
-            asked = len(phase.asked)
-            if asked < self._quorums.n:
-                self._ask(phase, now)
-                if len(phase.asked) > asked and self._final(phase, now):  # only such are left as were late just now
-                    self._judge(phase, now)
+            self._ask_one_more(phase, now)
+
+    def _limit_wait(self, phase: Phase, now: float) -> None:
+        """Once a quorum has replied, the rest get a deadline: a silent liar must not use up the client's turn."""
+        if phase.settle_at == math.inf and self._quorums.contains_quorum(phase.replied):
+            phase.settle_at = now + max(self._settling_s(), (now - max(phase.asked.values())) / 2)
+
+    def _ask_one_more(self, phase: Phase, now: float) -> None:
+        """All replies are in and settle nothing.  If only servers known to be slow are left, do not wait for them."""
+        phase.wanted = min(self._quorums.n, max(phase.wanted, phase.replies) + 1)
+        asked = len(phase.asked)
+        if asked < self._quorums.n:
+            self._ask(phase, now)
+            if len(phase.asked) > asked and self._final(phase, now):
+                self._judge(phase, now)
 
     def receive(self, server: int, payload: bytes, now: float) -> None:
         """Take a server's payload in, unless nobody waits for it any more.
@@ -380,15 +397,15 @@ class QuorumRpc:
             self._judge(phase, now)
 
     def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
-        """A server has replied: what that took is usual, or much longer.
+        """Update the estimate of a round trip, or mark the server as slow.
 
-        What is usual is what it takes until only as many of a quorum are left as can lie: they cannot make it longer.
+        The usual time is that of reply number q - b, which b liars cannot delay.
         """
         if self._slow:
             self._slow.pop(server, None)
         usual = phase.sufficient - self._quorums.b
         if phase.replies == usual:
             phase.usual_s = taken
-            self._round_trip += (taken - self._round_trip) / 16
+            self._round_trip += (taken - self._round_trip) / _SMOOTHING
         elif phase.replies > usual and taken > SLOW_TIMES * phase.usual_s and taken > phase.usual_s + SETTLE_MIN_S:
             self._slow[server] = now + SLOW_FOR_S

@@ -6,52 +6,52 @@ from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
-from qunfs.protocol.client.update_round import adopt, send
+from qunfs.protocol.client.update_round import UpdateRound, adopt, send
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import QueryItem
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
+_USUAL_STEPS: Final = 2
+"""A barrier and a copy.  A repair that takes more has met rivals or liars."""
 
 
 def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: int = 0) -> Running:
     """Barriers, copies and inline repairs until every wanted object calls for a METHOD.
 
-    ``ahead``: servers that took no METHOD, so go at first by what they show.  When candidates overlap in a chain of
-    more objects than fit into one read, it is cut where the wanted objects are.
+    ``ahead``: servers that refused a METHOD; the first step uses views that show them.  A chain of overlapping
+    candidates with more objects than fit into one read is cut at the wanted objects.
     """
     need = aim = everything = frozenset(wanted)
-    turn, alone, too_late, wait, rested, done, contended = 0, False, False, 0.0, 0, False, False
+    progress = _Progress(context)
     while True:
-        is_told = done and (turn < 2 or rested > 0)
-        if turn > 1 or wait:  # before the read: a plan must not outlive the histories it shows
-            context.trust.reconsider(in_vain=not contended)
-            if wait:
-                yield Pause(wait)
-                wait, rested = 0.0, turn
-            elif not (done and rested):  # who gets on in its turn has no reason to pause
-                yield context.backoff(turn - rested, context.trust.stretch() if too_late else 1)
-            if rested:  # no step on some of the objects keeps others from the rest
+        may_skip_read = progress.has_current_histories()
+        if progress.is_held_up():  # before the read: a plan must not outlive the histories it shows
+            context.trust.reconsider(in_vain=not progress.contended)
+            pause = progress.pause()
+            if pause is not None:
+                yield pause
+            if progress.takes_turns():  # a step on some of the objects does not keep rivals off the rest
                 take_turn(context, need)
-        too_late = done = contended = False
-        plan = context.planner.repair(need, tuple(sorted(aim)), turn, 0, alone) if is_told else Stuck()
-        everyone = turn > 1 or bool(context.trust.suspicion)
-        if not _copies(plan):  # or the replies to a barrier say all that this has to show
+        progress.forget_outcome()
+        plan = progress.plan(need, aim, 0) if may_skip_read else Stuck()
+        everyone = progress.asks_everyone()
+        if not _copies(plan):  # the replies to a barrier hold all that a COPY has to show
             yield JointRead(context, need, tuple(sorted(aim)), home, everyone)
-            plan = context.planner.repair(need, tuple(sorted(aim)), turn, ahead if turn == 0 else 0, alone)
+            plan = progress.plan(need, aim, ahead if progress.steps == 0 else 0)
         if isinstance(plan, Ready):
             if aim == everything:
                 return
             need = aim = everything
             continue
-        if isinstance(plan, NeedObjects) and not alone and len(need | plan.objects) <= _TOGETHER_MAX:
+        if isinstance(plan, NeedObjects) and not progress.cuts_chain and _fit_one_read(need | plan.objects):
             need |= plan.objects
             continue
-        turn += 1
+        progress.steps += 1
         if isinstance(plan, NeedObjects):
-            need = frozenset(plan.greatest) if alone else everything
+            need = frozenset(plan.greatest) if progress.cuts_chain else everything
             aim = need & everything
-            alone = True
+            progress.cuts_chain = True
             continue
         if isinstance(plan, Stuck):
             context.counters["stuck"] += 1
@@ -61,13 +61,75 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
             outcome, phase = yield from adopt(context, plan, home, everyone)
         else:
             outcome, phase = yield from send(context, plan.prepared, home, everyone)
-        done = outcome.done
-        too_late, contended = phase.too_late and not done, phase.contended
-        wait = 0.0 if done else phase.turn()
-        if not done and not wait:
-            lost(context, need)
+        progress.note_outcome(outcome.done, phase, need)
         if context.planner.method_views(wanted, frozenset()) is not None:
             return
+
+
+class _Progress:
+    """How a repair has gone so far, and what follows for its next step: whether to pause, to read, to ask everyone."""
+
+    __slots__ = ("_context", "_done", "_too_late", "_until_turn_s", "_waited_at", "contended", "cuts_chain", "steps")
+
+    def __init__(self, context: ClientContext) -> None:
+        self._context: Final = context
+        self.steps = 0
+        self.cuts_chain = False
+        """Whether the siblings have outgrown one read (docs/protocol.md, "Chains of candidates")."""
+        self._waited_at = 0
+        """The step after which the client last waited for its turn; 0 if it never has."""
+        self._until_turn_s = 0.0
+        self._done = self._too_late = self.contended = False
+
+    def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
+        """The next step towards a METHOD on ``aim``, from the cached histories of ``need``."""
+        return self._context.planner.repair(need, tuple(sorted(aim)), self.steps, ahead, self.cuts_chain)
+
+    def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
+        """A request has ended.  A failure counts as a loss unless it was another client's turn."""
+        self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
+        self._until_turn_s = 0.0 if done else phase.turn()
+        if not done and not self._until_turn_s:
+            lost(self._context, objects)
+
+    def forget_outcome(self) -> None:
+        """An outcome steers only the step that follows it."""
+        self._done = self._too_late = self.contended = False
+
+    def has_current_histories(self) -> bool:
+        """Whether the last request succeeded and no pause will make its replies stale."""
+        return self._done and (self.steps < _USUAL_STEPS or self._waited_at > 0)
+
+    def is_held_up(self) -> bool:
+        """Whether the repair takes more steps than usual, or has to wait for its turn."""
+        return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
+
+    def asks_everyone(self) -> bool:
+        """Whether to go beyond the preferred quorum."""
+        return self.steps >= _USUAL_STEPS or bool(self._context.trust.suspicion)
+
+    def takes_turns(self) -> bool:
+        """A client that has once waited for its turn claims it before every further step."""
+        return self._waited_at > 0
+
+    def pause(self) -> Pause | None:
+        """Wait for this client's turn, or back off; a client that makes progress in its turn does neither."""
+        if self._until_turn_s:
+            pause = Pause(self._until_turn_s)
+            self._until_turn_s, self._waited_at = 0.0, self.steps
+            return pause
+        if self._done and self._waited_at:
+            return None
+        return self._context.backoff(self.steps - self._waited_at, self._stretch())
+
+    def _stretch(self) -> int:
+        """Back off for longer after a refusal for late timestamps, which only time can cure."""
+        return self._context.trust.stretch() if self._too_late else 1
+
+
+def _fit_one_read(objects: frozenset[int]) -> bool:
+    """Replicas hang up on a query that names more objects than an operation may have."""
+    return len(objects) <= _TOGETHER_MAX
 
 
 def _copies(plan: Plan) -> bool:

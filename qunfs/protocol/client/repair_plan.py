@@ -35,6 +35,9 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
+_STEPS_PER_PLAN: Final = 3
+"""Steps spent on one group of objects before the next is tried: two inline repairs, then a barrier."""
+
 
 class Prepared:
     """A request and the candidate that it makes at every replica that accepts it."""
@@ -82,6 +85,9 @@ class Stuck:
 
 Plan = Ready | NeedObjects | Inline | Repair | Stuck
 
+_Barrier = tuple[tuple[int, ...], int, Candidate | None]
+"""Objects that need a barrier, the view that says so, and the candidate that could be repaired inline instead."""
+
 
 @dataclass(frozen=True, slots=True)
 class Identity:
@@ -111,13 +117,11 @@ class Planner:
     def _masks(
         self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
     ) -> Iterator[int]:
-        """Whose histories to show: those first that are the least suspected, then for each latest record on any of the
-        objects held, the latest first, a view that has it and nothing later; all with as many of those ahead as the
-        first can hold.  With ``sides``, such a view for each of these sets of servers, and as many of them as it can
-        hold.
+        """The quorums whose histories are worth showing (docs/protocol.md, "Few views").
 
-        These are enough: what a view calls for follows from its latest record, and whoever shows another one, be it a
-        liar's, is either below it and does no harm or above it and is left out.
+        First the least suspected one, with as many of the servers ``ahead`` as it can hold; then one for each latest
+        record, with the same servers that are ahead.  These are enough: what a view calls for follows from its latest
+        record.  Any other record, even a liar's, is either earlier and harmless, or later and left out.
         """
         ranked = self._ranked(obj, held[0])
         ranked = sorted([s for s in ranked if all(s in h for h in held)], key=lambda s: not ahead >> s & 1)
@@ -125,7 +129,21 @@ class Planner:
         if not first:
             return
         yield first
-        needed, seen = first & ahead, {first}
+        yield from self._masks_by_latest(ranked, held, sides, first, first & ahead)
+
+    def _masks_by_latest(
+        self,
+        ranked: list[int],
+        held: Sequence[Mapping[int, ReplicaHistory]],
+        sides: Sequence[int],
+        first: int,
+        needed: int,
+    ) -> Iterator[int]:
+        """For each latest record, newest first, a quorum that has it, nothing later, and all ``needed`` servers.
+
+        There is one for each of the ``sides``, with as many servers of that side as it can hold.
+        """
+        seen = {first}
         for histories in held:
             tops: dict[LogicalTimestamp, list[int]] = {}
             for server in ranked:
@@ -143,10 +161,10 @@ class Planner:
                         yield mask
 
     def _sides(self, histories: Mapping[int, ReplicaHistory], proof: Proof) -> list[int]:
-        """The servers by what they hold of an object that is merely repairable and has siblings.
+        """Sets of servers to build views from where multi-object candidates compete that are repairable but unproven.
 
-        First all but so many that nothing is so among the others, or that just a quorum is left; then the holders of
-        each such version.  A quorum of correct servers has one at most, and has it on all its objects.
+        First what is left after dropping servers until no such candidate is repairable, or just a quorum remains; then
+        the holders of each.  A quorum of correct servers has at most one such candidate, and has it on all its objects.
         """
         holders: dict[Segment, int] = {}
         for server, history in histories.items():
@@ -211,13 +229,8 @@ class Planner:
     ) -> list[ObjectHistorySet] | None:
         """The same in general: objects may use different views, and a proof found anywhere holds for all of them."""
         held = {obj: self._cache.authenticated(obj) for obj in objects if obj not in fresh}
-        first: list[ObjectHistorySet] = []
-        for obj in objects:
-            view = ObjectHistorySet(obj, ()) if obj in fresh else next(self._views(obj, held[obj], ahead), None)
-            if view is None:
-                return None
-            first.append(view)
-        if all(unanimous(self._quorums, view) for view in first):
+        first = self._first_views(objects, fresh, held, ahead)
+        if first is None or all(unanimous(self._quorums, view) for view in first):
             return first
         proof = proven(self._quorums, self.proofs(objects))
         chosen: list[ObjectHistorySet] = []
@@ -229,6 +242,18 @@ class Planner:
             chosen.append(view)
         return chosen
 
+    def _first_views(
+        self, objects: Sequence[int], fresh: frozenset[int], held: dict[int, dict[int, ReplicaHistory]], ahead: int
+    ) -> list[ObjectHistorySet] | None:
+        """The least suspected view of each object; None when too few histories of one are held."""
+        first: list[ObjectHistorySet] = []
+        for obj in objects:
+            view = ObjectHistorySet(obj, ()) if obj in fresh else next(self._views(obj, held[obj], ahead), None)
+            if view is None:
+                return None
+            first.append(view)
+        return first
+
     def _all_method(self, views: Sequence[ObjectHistorySet], proof: Proof) -> bool:
         return all(classify(self._quorums, view, proof).kind is Kind.METHOD for view in views)
 
@@ -239,6 +264,7 @@ class Planner:
     ) -> Plan:
         """One step towards METHOD on the wanted objects, from one joint read of ``objects``.
 
+        ``turn``: how many steps the repair has taken.
         ``alone``: candidates overlap in a chain, so do what can be done about the wanted objects, by any view, without
         asking for siblings; or else ask for those of one candidate.
         """
@@ -251,7 +277,7 @@ class Planner:
         views = [{o: history_set(o, h, servers_of(mask)) for o, h in held.items()} for mask in masks]
         search = _Search(self._quorums, views, proof)
         unready = [(index, obj) for index in range(len(views)) for obj in search.unready(index)]
-        own = [(index, obj) for index, obj in unready if obj in wanted]
+        own = _in_the_way(unready, wanted)
         plan: Plan = Stuck()
         for places in ([place for place in own if search.is_furthest(*place)], own, unready):
             plan = self._step(search, held, turn, places, alone, frozenset(wanted))
@@ -263,25 +289,23 @@ class Planner:
         self,
         search: "_Search",
         held: dict[int, dict[int, ReplicaHistory]],
-        turn: int,
+        steps: int,
         places: Sequence[tuple[int, int]],
         alone: bool,
         wanted: frozenset[int],
     ) -> Plan:
-        """What to do by what some views show of some objects, the first place that allows something first."""
+        """The first COPY that ``places`` (pairs of view and object) allow; else a wider read, or a barrier."""
         related = self._related(sorted(held))
         incomplete: list[Candidate] = []
-        barriers: list[tuple[tuple[int, ...], int, Candidate | None]] = []
+        barriers: list[_Barrier] = []
         for index, obj in places:
             source = search.classes[index][obj].obj_cand
-            group: tuple[int, ...] = (obj,)
-            if len(source.whole) > 1 and not search.proof.of_version(source):
-                group = source.whole
-                if not set(group) <= set(held):
-                    incomplete.append(source)
-                    continue
-                if any(search.classes[index][sibling].obj_cand.segment != source.segment for sibling in group):
-                    continue
+            group = search.repaired_together(obj, source)
+            if not set(group) <= set(held):
+                incomplete.append(source)
+                continue
+            if not search.is_candidate_of_all(index, group, source):
+                continue
             copies = search.copies(group, source)
             prepared = None
             if copies is not None:
@@ -291,26 +315,41 @@ class Planner:
                 return Repair(prepared)
             lacking = tuple(o for o in group if search.needs_barrier(o, source))
             if lacking:
-                latest = all(search.classes[index][o].latest == source.lt for o in group)
-                barriers.append((lacking, index, source if latest else None))
-        if incomplete and not (alone and barriers):
+                barriers.append((lacking, index, source if search.is_latest_of_all(index, group, source) else None))
+        if _needs_siblings(incomplete, barriers, alone):
             greatest = max(incomplete, key=_by_time)
             return NeedObjects(frozenset([obj for source in incomplete for obj in source.whole]), greatest.whole)
         if not barriers:
             return Stuck()
+        return self._barrier_or_inline(search, held, related, barriers, steps, wanted)
+
+    def _barrier_or_inline(
+        self,
+        search: "_Search",
+        held: dict[int, dict[int, ReplicaHistory]],
+        related: list[int],
+        barriers: list[_Barrier],
+        steps: int,
+        wanted: frozenset[int],
+    ) -> Plan:
+        """Choose a group of objects that needs a barrier, and repair it inline instead where that may work.
+
+        Plan 0 puts one barrier on all wanted groups, because a round trip for each may not fit into the client's turn.
+        The other plans take one group each.
+        """
         groups = list(dict.fromkeys([lacking for lacking, _, _ in barriers]))
         together = [group for group in groups if wanted.issuperset(group)]
-        step = turn // 3 % (len(groups) + (len(together) > 1))
-        chosen = groups[step % len(groups)]
+        number = _plan_number(steps, len(groups) + (len(together) > 1))
+        chosen = groups[number % len(groups)]
         inline = next((source for lacking, _, source in barriers if lacking == chosen), None)
-        if inline is not None and inline != ZERO and turn % 3 != 2:
+        if inline is not None and inline != ZERO and _may_repair_inline(steps):
             hosts = _holders(inline, held)
-            if self._quorums.contains_repairable(hosts):  # of fewer too few may vouch, and the others wait in vain
+            if self._quorums.contains_repairable(hosts):  # with fewer hosts, too few may vouch for it
                 return Inline(inline, hosts)
         barred: dict[int, ObjectHistorySet] = {}
-        for group in [chosen, *together] if step == 0 else [chosen]:  # a round trip each may be more than a turn has
+        for group in [chosen, *together] if number == 0 else [chosen]:
             if barred.keys().isdisjoint(group):
-                _, index = max([(search.latest(i, group), i) for lacking, i, _ in barriers if lacking == group])
+                index = search.latest_view([i for lacking, i, _ in barriers if lacking == group], group)
                 barred.update({obj: search.views[index][obj] for obj in group})
         prepared = self._prepare(Kind.BARRIER, None, [barred[obj] for obj in sorted(barred)], related)
         return Stuck() if prepared is None else Repair(prepared)
@@ -322,7 +361,7 @@ class Planner:
         return self._evidence(self._related(objects), self._quorums.n)
 
     def _evidence(self, objects: Iterable[int], servers: int) -> tuple[ObjectHistorySet, ...]:
-        """The histories held of some objects, of the so many least suspected servers that will do.
+        """The histories held of some objects, from that many of the least suspected servers.
 
         Evidence need not be of a quorum: a proof that only a liar's late history completes is refused for ever.
         """
@@ -381,6 +420,26 @@ class Planner:
         return [*objects, *more[: DEFAULT_LIMITS.evidence_sets_max - len(objects)]]
 
 
+def _plan_number(steps: int, plans: int) -> int:
+    """Rotate among the plans: any one of them may rest on a liar's history and never succeed."""
+    return steps // _STEPS_PER_PLAN % plans
+
+
+def _may_repair_inline(steps: int) -> bool:
+    """A plan's last step is always a barrier: a liar that only claims to hold a record can foil every inline repair."""
+    return steps % _STEPS_PER_PLAN != _STEPS_PER_PLAN - 1
+
+
+def _in_the_way(unready: list[tuple[int, int]], wanted: Sequence[int]) -> list[tuple[int, int]]:
+    """The wanted objects come first: repairing siblings for their own sake would follow a chain to its end."""
+    return [(index, obj) for index, obj in unready if obj in wanted]
+
+
+def _needs_siblings(incomplete: list[Candidate], barriers: list[_Barrier], alone: bool) -> bool:
+    """The unread objects of candidates are read first, unless a chain is being cut and a barrier can do without."""
+    return bool(incomplete) and not (alone and barriers)
+
+
 def _by_time(candidate: Candidate) -> LogicalTimestamp:
     return candidate.src  # a liar can renew anything at any time
 
@@ -413,6 +472,18 @@ class _Search:
         """Whether a view has an object under a barrier, or none has: liars can show a later barrier in any other."""
         return self.classes[index][obj].kind is Kind.COPY or all(c[obj].kind is not Kind.COPY for c in self.classes)
 
+    def repaired_together(self, obj: int, source: Candidate) -> tuple[int, ...]:
+        """An unproven candidate is repaired on all its objects at once; a proven one on each by itself."""
+        return source.whole if len(source.whole) > 1 and not self.proof.of_version(source) else (obj,)
+
+    def is_candidate_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
+        """Whether a view has the same candidate on all objects of a group.  If not, their joint repair has to wait."""
+        return all(self.classes[index][obj].obj_cand.segment == source.segment for obj in group)
+
+    def is_latest_of_all(self, index: int, group: tuple[int, ...], source: Candidate) -> bool:
+        """Whether a view shows nothing later on any object of a group, so that servers can still adopt the source."""
+        return all(self.classes[index][obj].latest == source.lt for obj in group)
+
     def _copy_view(self, obj: int, source: Candidate) -> int | None:
         for index, classes in enumerate(self.classes):
             if classes[obj].kind is Kind.COPY and classes[obj].obj_cand.segment == source.segment:
@@ -428,6 +499,10 @@ class _Search:
     def latest(self, index: int, objects: tuple[int, ...]) -> LogicalTimestamp:
         """The latest time that a view shows on any of some objects: a barrier from it is later than all that."""
         return max(self.classes[index][obj].latest for obj in objects)
+
+    def latest_view(self, indexes: list[int], objects: tuple[int, ...]) -> int:
+        """Which of some views to put a barrier on: a server that holds anything later would refuse it."""
+        return max([(self.latest(index, objects), index) for index in indexes])[1]
 
     def needs_barrier(self, obj: int, source: Candidate) -> bool:
         """Whether an object is neither ready nor under a barrier already."""

@@ -19,17 +19,17 @@ from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 _PATIENCE: Final = 6
 """Attempts under one explanation: enough for a barrier, a copy and a method, each with something in its way."""
 _LATE_US: Final = DEFAULT_LIMITS.time_ahead_max - DEFAULT_LIMITS.client_time_window_ns // 1000
-"""How far above this clock times may be that no correct server refuses, whose clock may be that much behind."""
+"""A timestamp further ahead of this clock is late: a correct server with a slow clock may refuse it."""
 _FUTURE_US: Final = DEFAULT_LIMITS.time_ahead_max + 2 * DEFAULT_LIMITS.client_time_window_ns // 1000
-"""How far above this clock no time is that a correct server has accepted, whose clock may be that much ahead.
+"""No correct server has accepted a timestamp further ahead of this clock, even if its own clock is fast.
 
-Twice that much is more than enough for the operations since: they are less than one in a microsecond.
+The second window leaves room for the operations since, of which there is less than one per microsecond.
 """
 _LATE_FOR_NS: Final = 60 * 1_000_000_000
 """Late times that nobody has met for so long are a matter of the past: attempts are fractions of a second apart."""
 _DOUBLINGS_MAX: Final = 16
 _STRETCHES_MAX: Final = 3
-"""Doublings of a repair's pause where it waits for clocks: to 1.5 s, so much too long the last one may be."""
+"""Doublings of a repair's pause while it waits for clocks: up to 1.5 s, which bounds the time wasted."""
 _EXPLANATIONS_MAX: Final = 64
 """Explanations looked at: any one will do until more is known."""
 _PARDONED_FOR: Final = 16
@@ -69,7 +69,7 @@ class Trust:
         self._late_ones = 0
         """Those that did not reply to the last one: liars, or servers that have something to fetch."""
         self._learnt = False
-        """Whether there is more to explain than what the explanations are of."""
+        """Whether something has been learnt since the explanations were worked out."""
         self._explanations: list[tuple[int, ...]] = [()]
         """Sets of servers without whose histories a quorum has no reason to refuse, the most plausible first."""
         self._futile = 0
@@ -106,14 +106,17 @@ class Trust:
 
     def _preference(self, obj: int) -> Preference:
         order = self._order_of(obj)
-        proven = self.evidence.is_proven
-        # Whoever reports a bad MAC is suspected with whoever issued it, so that only orders of magnitude count.
-        to_ask = self._quorum_first(
-            sorted(order, key=lambda s: (proven(s), self.suspicion.get(s, 0).bit_length() // 2))
-        )
-        to_show = sorted(order, key=lambda s: (proven(s), self.suspicion.get(s, 0), s not in self._reachable))
+        to_ask = self._quorum_first(sorted(order, key=self._rank_to_ask))
+        to_show = sorted(order, key=self._rank_to_show)
         shown = [s for s in to_show if not self.left_out(s)]
         return Preference(tuple(to_ask), tuple(to_show), next(self._quorums.views_within(shown, 1), 0))
+
+    def _rank_to_ask(self, server: int) -> tuple[bool, int]:
+        """Only orders of magnitude of suspicion count: the reporter of a bad MAC is suspected along with its issuer."""
+        return self.evidence.is_proven(server), self.suspicion.get(server, 0).bit_length() // 2
+
+    def _rank_to_show(self, server: int) -> tuple[bool, int, bool]:
+        return self.evidence.is_proven(server), self.suspicion.get(server, 0), server not in self._reachable
 
     def _order_of(self, obj: int) -> list[int]:
         """An object's preferred quorum, then a spread of the rest, those of its groups first."""
@@ -146,7 +149,7 @@ class Trust:
         self._reporters[issuer] = before | 1 << reporter
         exceeds = self._quorums.exceeds_malevolent
         if exceeds(self._reporters[issuer]) and not exceeds(before):
-            self.returned &= ~(1 << issuer)  # that was before
+            self.returned &= ~(1 << issuer)  # an earlier reconnection earns no pardon for this
         disputed = self._disputes.get(issuer, 0)
         if not disputed >> reporter & 1:
             self._disputes[issuer] = disputed | 1 << reporter
@@ -160,7 +163,7 @@ class Trust:
             self._note(server, Ground.WRONG_ANSWER)
 
     def complained(self, issuer: int, reporter: int) -> None:
-        """The same, and the request was accepted without it."""
+        """Record a complaint about a MAC as evidence; unlike :meth:`accuse`, this raises no suspicion."""
         proven = self.evidence.is_proven(issuer), self.evidence.is_proven(reporter)
         self.evidence.disagree(issuer, reporter, self._wall_ns())
         if proven != (self.evidence.is_proven(issuer), self.evidence.is_proven(reporter)):
@@ -206,7 +209,7 @@ class Trust:
         return server in self._doubted or self._quorums.exceeds_malevolent(self._reporters.get(server, 0))
 
     def reconsider(self, in_vain: bool = True) -> None:
-        """Something that doubting others may help with went wrong: explain what is known, and do without some.
+        """An attempt failed, perhaps because of a liar: choose anew which servers to leave out.
 
         Not ``in_vain``: it went wrong because of other clients, which says nothing for or against an explanation.
 
@@ -218,21 +221,30 @@ class Trust:
             self._learnt, self._futile = False, 0
             self._explanations = self._explain()
         if self._futile and self._futile % (_PATIENCE * len(self._explanations)) == 0:
-            # Doubts did not help: they may leave no quorum that can be reached, as when servers that lied once are
-            # needed now that they are honest and others are down.  Who is malevolent is soon accused again.
-            self._reporters.clear()
-            self._disputes.clear()
-            self._refusing, self._futile, self._explanations = 0, 0, [()]
+            self._drop_doubts()
         self._doubted = self._explanations[self._futile // _PATIENCE % len(self._explanations)]
         self._futile += in_vain
         self._preferences.clear()
         self._late.failed(_PATIENCE, self.met_late, self._wall_ns())
         self.met_late = False
 
+    def _drop_doubts(self) -> None:
+        """No explanation has helped, so start afresh; a malevolent server is soon accused again.
+
+        Doubts may leave no reachable quorum, as when servers that once lied are honest now and others are down.
+        """
+        self._reporters.clear()
+        self._disputes.clear()
+        self._refusing, self._futile, self._explanations = 0, 0, [()]
+
+    def _presumed_refusing(self) -> list[int]:
+        """Sets of servers that an explanation should not count on to accept, the most cautious guess first."""
+        return [self._refusing | self._late_ones, self._refusing, 0]
+
     def _explain(self) -> list[tuple[int, ...]]:
         everyone = (1 << self._quorums.n) - 1
         disputes = sorted(self._disputes.items(), key=lambda d: d[1].bit_count(), reverse=True)
-        for refusing in (self._refusing | self._late_ones, self._refusing, 0):
+        for refusing in self._presumed_refusing():
             covers = _covers(disputes, everyone, everyone & ~refusing, self._quorums)
             found = sorted(set(islice(covers, _EXPLANATIONS_MAX)), key=self._plausibility)
             if found:
@@ -242,7 +254,7 @@ class Trust:
         return [()]
 
     def stretch(self) -> int:
-        """How many times as long as else to pause after a repair that was refused for late times."""
+        """The factor by which to lengthen the pause after a repair that was refused for late times."""
         return self._late.stretch()
 
     # ---- times
@@ -268,7 +280,7 @@ class Trust:
         late.sort(key=lambda server: histories[server].latest.lt.time, reverse=True)
         kept = mask_of(list(histories))
         for server in late[: self._late.dropped]:
-            if not least or self._quorums.contains_quorum(kept & ~(1 << server)):
+            if not least or _can_spare(self._quorums, kept, server):
                 kept &= ~(1 << server)
         return {server: history for server, history in histories.items() if kept >> server & 1}
 
@@ -289,7 +301,7 @@ class Trust:
         for server in servers_of(self.returned):
             times, due = self._pardons.get(server, (0, 0))
             if operations >= due and self._quorums.exceeds_malevolent(self._reporters.get(server, 0)):
-                self._pardons[server] = times + 1, operations + (_PARDONED_FOR << min(times, _DOUBLINGS_MAX))
+                self._pardons[server] = times + 1, _next_pardon(operations, times)
                 self.returned &= ~(1 << server)
                 self._forget(server)
                 pardoned.append(server)
@@ -346,34 +358,55 @@ class _Late:
 
     With just the liars' later times dropped, all that a quorum of correct servers waits for is that its slowest clock
     reaches what the fastest has accepted.  Liars can have that accepted which lies between their times whenever fewer
-    are dropped; so each turn has twice as many attempts as the one before, with longer pauses between them: in the end
+    are dropped; so each cycle has twice as many attempts as the last, with longer pauses between them: in the end
     it takes longer than clocks differ.
     """
 
     def __init__(self, most: int) -> None:
         self._most: Final = most
         self.dropped = most
-        self._turns = self._tries = self._last_ns = 0
+        self._cycles = self._tries = self._last_ns = 0
 
     def failed(self, patience: int, met: bool, wall_ns: int) -> None:
         """One more attempt was in vain; ``met``: late times may be why."""
-        if wall_ns - self._last_ns > _LATE_FOR_NS:
-            self._turns = self._tries = 0
+        if self._has_expired(wall_ns):
+            self._cycles = self._tries = 0
             self.dropped = self._most
         if not met:  # other operations, on other objects, know of none
             return
         self._last_ns = wall_ns
         self._tries += 1
-        if self._tries >= patience << min(self._turns, _DOUBLINGS_MAX):
+        if self._tries >= self._tries_allowed(patience):
             self._tries = 0
-            self.dropped -= 1
-            if self.dropped < 0:
-                self.dropped = self._most
-                self._turns += 1
+            self._drop_fewer()
+
+    def _has_expired(self, wall_ns: int) -> bool:
+        """Only time resets the count; failures on other objects must not, or no cycle would ever get longer."""
+        return wall_ns - self._last_ns > _LATE_FOR_NS
+
+    def _tries_allowed(self, patience: int) -> int:
+        return patience << min(self._cycles, _DOUBLINGS_MAX)
+
+    def _drop_fewer(self) -> None:
+        """Show one more late history, which may be a correct server's; after the last, begin the next cycle."""
+        self.dropped -= 1
+        if self.dropped < 0:
+            self.dropped = self._most
+            self._cycles += 1
 
     def stretch(self) -> int:
-        """How many times as long as else to pause in this turn."""
-        return 1 << min(self._turns, _STRETCHES_MAX)
+        """The factor by which pauses are longer in this cycle."""
+        return 1 << min(self._cycles, _STRETCHES_MAX)
+
+
+def _next_pardon(operations: int, pardons: int) -> int:
+    """The count of operations at which a server may be pardoned again; the interval doubles with each pardon."""
+    return operations + (_PARDONED_FOR << min(pardons, _DOUBLINGS_MAX))
+
+
+def _can_spare(quorums: QuorumSystem, servers: int, server: int) -> bool:
+    """Whether some servers still make a quorum without one of them."""
+    return quorums.contains_quorum(servers & ~(1 << server))
 
 
 def _covers(
@@ -388,7 +421,7 @@ def _covers(
     for place, (issuer, reporters) in enumerate(disputes):
         if reporters & accepting:
             rest = disputes[place + 1 :]
-            if quorums.contains_quorum(shown & ~(1 << issuer)):
+            if _can_spare(quorums, shown, issuer):
                 for cover in _covers(rest, shown & ~(1 << issuer), accepting, quorums):
                     yield tuple(sorted((issuer, *cover)))
             yield from _covers(rest, shown, accepting & ~reporters, quorums)

@@ -14,7 +14,7 @@ from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
 _GIVE_UP_S: Final = 1.0
-"""So long a quorum tells of other lives.  News takes moments to go round, and connections to be greeted."""
+"""How long a quorum must report other lives before the client adopts them: news takes a moment to go round."""
 
 
 class Renewals:

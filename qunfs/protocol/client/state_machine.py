@@ -63,7 +63,7 @@ Output = tuple[list[tuple[int, bytes]], list[Completion]]
 
 
 class Client:
-    """One client process.  ``uniform()`` gives chance in [0, 1); ``wall_ns`` is set by the driver before each call."""
+    """One client process.  ``uniform()`` is random in [0, 1); ``wall_ns`` is set by the driver before each call."""
 
     def __init__(
         self,
@@ -258,12 +258,16 @@ class Client:
         self.counters["operations"] += 1
         if self._trust.returned:
             self._pardon()
-        if self._for_buffers or self._buffers < self._quorums.n:
+        if self._for_buffers or not self._has_buffers():
             self._for_buffers.append(work)
         else:
             self._begin(work)
         self._settle()
         return work.ticket
+
+    def _has_buffers(self) -> bool:
+        """Whether another operation may start: it needs a buffer for each server."""
+        return self._buffers >= self._quorums.n
 
     def _begin(self, work: _Work) -> None:
         self._buffers -= self._quorums.n
@@ -272,7 +276,6 @@ class Client:
 
     def _settle(self) -> None:
         """Start and resume all that can go on."""
-        n = self._quorums.n
         while True:
             if self.rpc.finished:
                 finished, self.rpc.finished = self.rpc.finished, []
@@ -285,7 +288,7 @@ class Client:
                 work = self._ready.popleft()
                 if work.ticket in self._works:
                     self._advance(work, None)
-            elif self._for_buffers and self._buffers >= n:
+            elif self._for_buffers and self._has_buffers():
                 self._begin(self._for_buffers.popleft())
             else:
                 return

@@ -16,13 +16,15 @@ CLOCK_TRIES: Final = 3
 _NO_ROOM: Final = "the disks of the replicas are full: free space there"
 _CLOCK_DIGITS: Final = 20
 _AGO_MAX_NS: Final = 60_000_000_000
-"""How long ago an update may say that it has happened: replicas refuse what is far from their own clocks."""
+"""How far an update may be backdated: replicas refuse times that are far from their own clocks."""
+_QUICK_TRIES: Final = 2
+"""Attempts before the first back-off.  The first often fails only because the cached histories are stale."""
 
 
 def update(context: ClientContext, call: Call) -> Running:
     """The answer of an update.  Raises LocalError, and OperationRefused when more servers refuse it than can be faulty.
 
-    NoRoom when it is not for full disks and they are: it has not taken effect then, and will not.
+    Raises NoRoom when it needs space and the disks are full: it has not taken effect then, and never will.
     """
     ids, types = ids_and_types(call)
     if call.home not in ids:
@@ -33,16 +35,17 @@ def update(context: ClientContext, call: Call) -> Running:
     context.counters["updates"] += 1
     context.sequence += 1
     operation = _stamp(context, call, ids, types, context.sequence)
-    fresh, clock_tries, attempt, pauses, paused, ahead = call.fresh, 0, 0, 0, False, 0
+    retries: _Retries | None = None  # most updates need none
     while True:
+        fresh = call.fresh if retries is None else frozenset()
+        ahead = 0 if retries is None else retries.ahead
         prepared = context.planner.method(operation, fresh, ahead)
         if prepared is None:
             yield from repair(context, ids, call.home, ahead)
             prepared = context.planner.method(operation, frozenset())
             if prepared is None:
                 continue
-        # at first all that is wrong may be that somebody else has been here: others than a quorum need not know
-        everyone = call.everyone or attempt > 1 or (attempt > 0 and bool(context.trust.suspicion))
+        everyone = call.everyone or (retries is not None and retries.asks_everyone())
         outcome, phase = yield from send(context, prepared, _whom_to_ask(context, prepared, call.home), everyone)
         if outcome.done:
             if context.losses:
@@ -51,46 +54,81 @@ def update(context: ClientContext, call: Call) -> Running:
             if answer == VOID_ANSWER:
                 raise NoRoom(_NO_ROOM)
             return answer
-        fresh = frozenset()
+        if retries is None:
+            retries = _Retries(context)
         _raise_refusals(context, phase)
         if _refused_by_clock(context, phase):
-            clock_tries += 1
-            if clock_tries >= CLOCK_TRIES:
-                raise WrongClock(_clock_ahead_s(context, phase))
-            operation = _stamp(context, call, ids, types, operation.sequence)
+            retries.count_clock_refusal(phase)
+            operation = _with_new_time(context, call, operation)
         if _lacks_room(context, call):  # replicas may refuse it, and some may have taken it: have that settled
             home = tuple([pair for pair in call.objects if pair[0] == call.home])
             call = Call(VOID, home, NO_ARGUMENT, call.credentials, call.home)
             ids, types = ids_and_types(call)
             operation = _stamp(context, call, ids, types, operation.sequence)
+        pause = retries.failed(phase, ids)
+        if pause is not None:
+            yield pause
+
+
+class _Retries:
+    """How an update goes on after a METHOD has failed: whom it asks, whose histories it shows, and when."""
+
+    __slots__ = ("_backoffs", "_clock_refusals", "_context", "_failures", "_just_paused", "ahead")
+
+    def __init__(self, context: ClientContext) -> None:
+        self._context: Final = context
+        self._failures = self._clock_refusals = self._backoffs = 0
+        self._just_paused = False
+        self.ahead = 0
+        """The servers whose histories the next attempt must show."""
+
+    def asks_everyone(self) -> bool:
+        """Whether to go beyond the preferred quorum, which makes the other servers fetch all that they have missed."""
+        return self._failures >= _QUICK_TRIES or bool(self._context.trust.suspicion)
+
+    def count_clock_refusal(self, phase: UpdateRound) -> None:
+        """Raises WrongClock when reading the clock again has not helped."""
+        self._clock_refusals += 1
+        if self._clock_refusals >= CLOCK_TRIES:
+            raise WrongClock(_clock_ahead_s(self._context, phase))
+
+    def failed(self, phase: UpdateRound, objects: tuple[int, ...]) -> Pause | None:
+        """Learn from a failed attempt; the pause before the next one, if any."""
+        context = self._context
         context.counters["retries"] += 1
-        attempt += 1
-        turn = phase.turn()
-        if turn:
+        self._failures += 1
+        until_turn_s = phase.turn()
+        if until_turn_s:
             context.counters["turns awaited"] += 1
-            yield Pause(turn)
-            pauses, paused = 0, True  # what it goes by is old, and what it is told now is not
-            continue
-        lost(context, ids)
-        if attempt > 1:
-            # views without a server that is ahead may call for ever for METHODs which it never takes: a liar shows
-            # what they call for and takes none either, or a server that is down showed it once
-            ahead = _ahead(phase)
-            if context.trust.met_late:  # who is ahead may be one that is done without because its times are late
-                context.trust.reconsider()
-            # a try after a pause shows histories as old as that, and meets all that others did meanwhile; so the next
-            # goes by what it was shown, at once
-            paused = not (ahead and paused)
-            if paused:
-                pauses += 1
-                yield context.backoff(pauses + 1)
+            self._backoffs, self._just_paused = 0, True
+            return Pause(until_turn_s)
+        lost(context, objects)
+        if self._failures < _QUICK_TRIES:
+            return None
+        # A view that omits a server which is ahead can call for ever for a METHOD that no quorum accepts: in that
+        # server's place it may show a liar, or a server that has since gone down.
+        self.ahead = _ahead(phase)
+        if context.trust.met_late:  # the server that is ahead may have been left out for its late timestamps
+            context.trust.reconsider()
+        self._just_paused = not self._retries_at_once()
+        if not self._just_paused:
+            return None
+        self._backoffs += 1
+        return context.backoff(self._backoffs + 1)
+
+    def _retries_at_once(self) -> bool:
+        """Whether the attempt failed on histories that went stale during a pause.
+
+        Its replies brought current ones, which another pause would waste (docs/protocol.md, "Pauses").
+        """
+        return self._just_paused and self.ahead != 0
 
 
 def _whom_to_ask(context: ClientContext, prepared: Prepared, home: int) -> int:
-    """The object whose preferred quorum an update is sent to: the home, or another of its with less to fetch there.
+    """The object whose preferred quorum an update is sent to: the home, or another where less must be fetched.
 
     A server that lacks the version which an object's method is to run on has to fetch it from others first (paper
-    section 3.7).  Who has it is what the histories say that the client holds.
+    section 3.7).  The cached histories tell which servers have it.
     """
     views = prepared.request.views
     if len(views) == 1:
@@ -117,7 +155,7 @@ def _whom_to_ask(context: ClientContext, prepared: Prepared, home: int) -> int:
 
 
 def _lacks_room(context: ClientContext, call: Call) -> bool:
-    """Whether an update is not for full disks, and they are."""
+    """Whether an update needs space while the replicas' disks are full."""
     if not context.shortage.prevents_growth(context.rpc.here):
         return False
     method = context.registry.find(call.method, call.version)
@@ -133,6 +171,11 @@ def _stamp(
     return Operation(
         ids, types, call.method, call.version, call.argument, call.credentials, now, call.home, session, sequence
     )
+
+
+def _with_new_time(context: ClientContext, call: Call, operation: Operation) -> Operation:
+    """The operation with the clock read again.  It keeps its sequence number, so it still takes effect only once."""
+    return _stamp(context, call, operation.objects, operation.types, operation.sequence)
 
 
 def _result(outcome: Outcome) -> bytes:
@@ -162,7 +205,7 @@ def _raise_refusals(context: ClientContext, phase: UpdateRound) -> None:
 
 
 def _clock_ahead_s(context: ClientContext, phase: UpdateRound) -> float:
-    """How far this client's clock is ahead of that of the middle one of the replicas that refuse it."""
+    """How far this client's clock is ahead of the median clock of the replicas that refuse it."""
     now = context.wall_ns()
     told = [
         now - int(reply.answer[:_CLOCK_DIGITS])

@@ -7,6 +7,7 @@ from qunfs.protocol.client.context import ClientContext, Step
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Inline, Prepared
+from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
@@ -25,7 +26,9 @@ class Outcome(NamedTuple):
 
 _NOT_DONE: Final = Outcome(False)
 TURN_MAX_S: Final = 1.0
-"""No longer does a client wait for its turn without asking again: liars have a say in it."""
+"""The longest that a client waits for its turn before it asks again: liars have a say in the wait."""
+_WAIT_DIGITS: Final = 9
+"""Digits read of the microseconds in a BUSY reply; a liar may send any number of them."""
 _NAMES: Final = {kind: kind.name for kind in Kind}
 
 
@@ -78,8 +81,8 @@ class UpdateRound(Phase):
                     self.denied |= servers
                     continue
                 accepted |= servers
-                if self._answer_needed and not answer:
-                    continue  # that replica holds the version by object sync and has not run the method
+                if self._answer_needed and not _has_run_method(status, answer):
+                    continue
             elif status is Status.ANSWERED:
                 answered |= servers
             else:
@@ -95,8 +98,7 @@ class UpdateRound(Phase):
     ) -> Outcome | None:
         quorum = self._quorums.contains_quorum
         for (status, code, answer), mask in votes.items():
-            whole = accepted if status is Status.ACCEPTED else answered
-            if quorum(whole) and self._quorums.exceeds_malevolent(mask):
+            if self._is_done(accepted if status is Status.ACCEPTED else answered, mask):
                 return new_tuple(Outcome, (True, code, answer))
         everyone = (1 << self._quorums.n) - 1
         hopeless = not quorum(everyone & ~(other | answered)) and not quorum(everyone & ~(other | accepted))
@@ -104,16 +106,19 @@ class UpdateRound(Phase):
             return _NOT_DONE
         return None
 
-    def contradicted(self, outcome: Outcome) -> int:
-        """The servers that ran the method and say that something else came of it than what counts.
+    def _is_done(self, same_status: int, same_answer: int) -> bool:
+        """A quorum has accepted, or a quorum has answered without effect; and more servers agree than can lie."""
+        return self._quorums.contains_quorum(same_status) and self._quorums.exceeds_malevolent(same_answer)
 
-        No correct one does: who has accepted and not run it answers nothing, who may not or cannot run it refuses.
+    def contradicted(self, outcome: Outcome) -> int:
+        """The servers that ran the method and report another result than the one that counts.
+
+        No correct server does: if it has not run the method, it gives no answer or refuses.
         """
         wrong = 0
         for reply, servers in self.update_replies():
             status, code, answer, _, _ = reply
-            ran = status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
-            if ran and (code, answer) != (outcome.code, outcome.answer):
+            if _has_run_method(status, answer) and (code, answer) != (outcome.code, outcome.answer):
                 wrong |= servers
         return wrong if self._answer_needed else 0
 
@@ -122,16 +127,11 @@ class UpdateRound(Phase):
         waits: list[tuple[float, int]] = []
         for reply, servers in self.update_replies():
             if reply.status is Status.BUSY and reply.answer.isdigit():
-                waits.append((min(TURN_MAX_S, int(reply.answer[:9]) / 1e6), servers))
-        told = 0
-        for wait, servers in sorted(waits, reverse=True):
-            told |= servers
-            if self._quorums.exceeds_malevolent(told):
-                return wait
-        return 0.0
+                waits.append((min(TURN_MAX_S, int(reply.answer[:_WAIT_DIGITS]) / 1e6), servers))
+        return _credible_wait(self._quorums, waits)
 
     def meets_others(self) -> bool:
-        """Whether more servers than can lie were changed by others in the meantime, or have it be somebody's turn."""
+        """Whether more servers than can lie report another client's update, or another client's turn."""
         met = 0
         for reply, servers in self.update_replies():
             if reply.status is Status.FAIL or (reply.status is Status.BUSY and reply.answer.isdigit()):
@@ -140,7 +140,7 @@ class UpdateRound(Phase):
 
     def update_replies(self) -> list[tuple[UpdateReply, int]]:
         """What servers replied to the update, and the bitmap of those that did."""
-        return [(a.reply, a.servers) for a in self.alike if isinstance(a.reply, UpdateReply)]
+        return [(m.reply, m.servers) for m in self.alike if isinstance(m.reply, UpdateReply)]
 
 
 class _Request(UpdateRound):
@@ -213,15 +213,14 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
 
 
 def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> None:
-    """What servers have against histories; unless the phase is done, do without those whose MACs did not hold.
+    """Record the servers' complaints; unless the phase is done, drop the histories whose MACs were refused.
 
-    Nobody can tell who of two lies when one finds the other's MAC bad (section 3.5).  A time that is too late for a
-    server's clock is held against nobody: clocks differ.
+    Nobody can tell who of two lies when one finds the other's MAC bad (section 3.5).
     """
     trust, hindered, complained = context.trust, False, 0
     for reply, servers in phase.update_replies():
         for reporter in servers_of(servers) if reply.culled else ():
-            bad = {(obj, issuer) for obj, issuer, late in reply.culled if not late and trust.is_server(issuer)}
+            bad = _bad_macs(trust, reply)
             void, bad = (bad, set()) if phase.renewed else (set(), bad)  # shown before some life began
             phase.too_late |= any(late for _, _, late in reply.culled)
             context.counters["culled" if bad else "too late"] += 1
@@ -243,6 +242,26 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
         )
     if hindered or trust.disputed:
         trust.reconsider(in_vain=not phase.contended)
+
+
+def _bad_macs(trust: Trust, reply: UpdateReply) -> set[tuple[int, int]]:
+    """Object and issuer of each history refused for its MAC.  A late time is held against nobody: clocks differ."""
+    return {(obj, issuer) for obj, issuer, late in reply.culled if not late and trust.is_server(issuer)}
+
+
+def _has_run_method(status: Status, answer: bytes) -> bool:
+    """A replica that got the version by object sync accepts without having run the method, and has no answer."""
+    return status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
+
+
+def _credible_wait(quorums: QuorumSystem, waits: list[tuple[float, int]]) -> float:
+    """The longest wait such that more servers than can lie ask for at least as much."""
+    told = 0
+    for wait, servers in sorted(waits, reverse=True):
+        told |= servers
+        if quorums.exceeds_malevolent(told):
+            return wait
+    return 0.0
 
 
 def _later(context: ClientContext, candidate: Candidate) -> int:
