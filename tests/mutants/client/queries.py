@@ -1,48 +1,51 @@
 """Broken queries: what makes an answer count."""
 
-from qunfs.protocol.client import query as fe
-from qunfs.protocol.client import query_round as qy
-from qunfs.protocol.client import query_rule as an
-from tests.mutants.mutant import mutant, rewrite
+from qunfs.protocol.client import query, query_rule
+from qunfs.protocol.client.query_round import QueryRound
+from qunfs.protocol.client.repair_plan import Planner
+from qunfs.protocol.model.classify import Proof
+from qunfs.protocol.model.quorum import mask_of
+from tests.mutants.client._patches import always, replace_on_quorums, with_arguments
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
 
 QUERIES = "docs/protocol.md, the query rule"
 SNAPSHOTS = "docs/protocol.md, snapshots"
+NOBODY = "docs/protocol.md, what nobody can do"
 
 ANSWERING = "tests/protocol/test_answering.py"
-QUERYING = "tests/protocol/test_querying.py"
 RULES = "tests/protocol/test_rules_queries.py"
+SLOW_MESSAGES = "tests/simulation/test_siege.py::test_joint_reads_among_slow_messages[0]"
+QUERYING = "tests/protocol/test_querying.py"
+FINDINGS = "tests/protocol/test_evidence.py"
 
 
 @mutant("a version counts when proven", QUERIES, f"{ANSWERING}::test_a_later_repairable_version_does")
 def unproven_versions_are_read() -> None:
     """The newest version counts, proven or not."""
-    rewrite(
-        an.newest_established,
-        ("if proof.of_version(record)]", "]"),
-    )
+    returns(Proof.of_version, True, inside=query_rule.newest_established)
 
 
 @mutant("evidence included", QUERIES, f"{RULES}::test_a_version_proven_on_a_sibling_counts")
 def queries_without_evidence() -> None:
     """Only the replies themselves prove a version."""
-    rewrite(an.newest_established, ("proven(quorums, (everything, *evidence))", "proven(quorums, (everything,))"))
+    with_arguments(query_rule.newest_established, evidence=())
 
 
 @mutant("(i) later histories with d", QUERIES, f"{ANSWERING}::test_a_later_repairable_version_does")
 def later_versions_do_not_matter() -> None:
     """A later version that may be established is not looked at."""
-    rewrite(
-        an.newest_established, ("contains_repairable((mask | beyond) & view)", "contains_repairable(beyond & view)")
-    )
+    with_arguments(query_rule._is_newest_in, later=[])
 
 
 @mutant("(i) and histories whose base is later", QUERIES, f"{ANSWERING}::test_pruning_must_not_hide_a_version")
 def pruning_hides_versions() -> None:
     """Histories that have been pruned past a version do not count as its holders."""
-    rewrite(
-        an.newest_established,
-        ("contains_repairable((mask | beyond) & view)", "contains_repairable(mask & view)"),
-    )
+
+    def counted_apart(real, quorums, view, holders, later, beyond):
+        return real(quorums, view, holders, later, 0) and real(quorums, view, holders, [], beyond)
+
+    wrap(query_rule._is_newest_in, counted_apart)
 
 
 @mutant(
@@ -56,22 +59,27 @@ def pruning_hides_versions() -> None:
 )
 def later_bases_alone_do_not_matter() -> None:
     """Part (ii) of the rule is left out."""
-    rewrite(an.newest_established, (" or quorums.contains_repairable(beyond & view)", ""))
+
+    def only_together(real, quorums, view, holders, later, beyond):
+        return real(quorums, view, holders, [mask | beyond for mask in later], 0)
+
+    wrap(query_rule._is_newest_in, only_together)
 
 
 @mutant("c is held by b+1 of V", QUERIES, f"{RULES}::test_a_version_that_one_of_the_quorum_holds_does_not_count")
 def versions_need_no_holder() -> None:
     """A version that nobody of the quorum need hold counts."""
-    rewrite(an.newest_established, ("not quorums.exceeds_malevolent(holders & view) or ", ""))
+    always("exceeds_malevolent", inside=query_rule._is_newest_in)
 
 
 @mutant("in some q-subset V", QUERIES, f"{RULES}::test_fewer_than_a_quorum_settle_nothing_however_much_they_agree")
 def fewer_replies_than_a_quorum() -> None:
     """Replies of fewer than a quorum settle an answer."""
-    rewrite(an.judge, ("not quorums.contains_quorum(mask_of(list(replies)))", "False"))
-    rewrite(
-        an.newest_established,
-        ("for view in quorums.views_within(servers, views_max):", "for view in [mask_of(servers[:5])]:"),
+    always("contains_quorum", inside=query_rule.judge)
+    replace_on_quorums(
+        "views_within",
+        lambda quorums, order, limit: [mask_of(order[: quorums.q])],
+        inside=query_rule.newest_established,
     )
 
 
@@ -82,28 +90,28 @@ def fewer_replies_than_a_quorum() -> None:
 )
 def one_view_of_all_replies() -> None:
     """All replies are judged together and no quorum of them."""
-    rewrite(
-        an.newest_established,
-        ("for view in quorums.views_within(servers, views_max):", "for view in [mask_of(servers)]:"),
+    replace_on_quorums(
+        "views_within", lambda quorums, order, limit: [mask_of(order)], inside=query_rule.newest_established
     )
 
 
 @mutant("b+1 identical answers", QUERIES, f"{ANSWERING}::test_answers_count_when_more_agree_than_can_lie")
 def one_answer_counts() -> None:
     """The first answer counts."""
-    rewrite(an.agreement, ("if exceeds(mask):", "if True:"))
+    always("exceeds_faulty", inside=query_rule.agreement)
+    always("exceeds_malevolent", inside=query_rule.agreement)
 
 
 @mutant("answers computed at c", QUERIES, f"{ANSWERING}::test_answers_at_other_versions_do_not_count")
 def answers_at_any_version_count() -> None:
     """Answers computed at other versions count."""
-    rewrite(an.judge, ("for s, f in replies.items() if f.lt == record.src", "for s, f in replies.items()"))
+    replace(query_rule._computed_at, lambda replies, version: replies)
 
 
 @mutant("the short way needs a quorum", QUERIES, f"{RULES}::test_the_short_way_to_an_answer_is_no_other_rule")
 def unanimity_of_a_few() -> None:
     """Any number of equal replies is an answer."""
-    rewrite(an.unanimous_answer, (" or not quorums.contains_quorum(servers)", ""))
+    always("contains_quorum", inside=query_rule.unanimous_answer)
 
 
 @mutant(
@@ -111,7 +119,11 @@ def unanimity_of_a_few() -> None:
 )
 def unanimity_at_old_versions() -> None:
     """Equal replies at a version that is not the head are an answer."""
-    rewrite(an.unanimous_answer, ("if fresh.lt != fresh.history.head.src:", "if False:"))
+
+    def as_if_at_heads(real, quorums, joint, servers):
+        return real(quorums, [fresh._replace(lt=fresh.history.head.src) for fresh in joint], servers)
+
+    wrap(query_rule.unanimous_answer, as_if_at_heads)
 
 
 @mutant(
@@ -121,13 +133,12 @@ def unanimity_at_old_versions() -> None:
 )
 def snapshots_of_unsettled_objects() -> None:
     """An object that is not settled is read at the initial version."""
-    rewrite(
-        an.newest_snapshot,
-        (
-            "if record is None:\n            return None",
-            "if record is None:\n            record = histories[min(histories)].base",
-        ),
-    )
+
+    def or_a_base(real, quorums, obj, histories, *rest):
+        record = real(quorums, obj, histories, *rest)
+        return histories[min(histories)].base if record is None else record
+
+    wrap(query_rule.newest_established, or_a_base, inside=query_rule.newest_snapshot)
 
 
 @mutant(
@@ -137,9 +148,7 @@ def snapshots_of_unsettled_objects() -> None:
 )
 def one_read_is_a_snapshot() -> None:
     """One joint read is believed."""
-    rewrite(
-        qy.QueryRound._joint_judgement, ("versions is None or versions != self._seen_before[index]", "versions is None")
-    )
+    returns(QueryRound._is_second_read, True, inside=QueryRound._joint_judgement)
 
 
 @mutant(
@@ -149,7 +158,13 @@ def one_read_is_a_snapshot() -> None:
 )
 def one_unanimous_read_is_a_snapshot() -> None:
     """A quorum that shows one thing is believed: not all of it may have replied at one time."""
-    rewrite(qy.QueryRound._judgement, ("if len(joint) == 1:", "if True:"))
+    returns(QueryRound._is_second_read, True, inside=QueryRound._judgement)
+
+
+@mutant("a joint read is made twice", NOBODY, SLOW_MESSAGES)
+def one_joint_read_is_believed() -> None:
+    """A quorum that agrees on several objects is believed at once, though it did not reply at one time."""
+    returns(QueryRound._is_second_read, True)
 
 
 @mutant(
@@ -159,7 +174,7 @@ def one_unanimous_read_is_a_snapshot() -> None:
 )
 def no_second_read_settles() -> None:
     """A second joint read settles nothing."""
-    rewrite(qy.QueryRound._joint_judgement, ("versions is None or versions != self._seen_before[index]", "True"))
+    returns(QueryRound._is_second_read, False, inside=QueryRound._joint_judgement)
 
 
 @mutant(
@@ -169,14 +184,11 @@ def no_second_read_settles() -> None:
 )
 def long_answers_unchecked() -> None:
     """The one server that sends an answer whole is believed."""
-    rewrite(
-        qy.QueryRound._settle,
-        (
-            "whole[answer_digest(answer)] = answer\n                answer = answer_digest(answer)",
-            "for a in self.alike:\n                    whole[a.reply.results[index].answer] = answer\n"
-            "                answer = answer_digest(answer)",
-        ),
-    )
+
+    def under_any_digest(real, self, index, item, agreed, whole):
+        real(self, index, item, agreed, {agreed.answer: list(whole.values())[-1]} if whole else {})
+
+    wrap(QueryRound._take, under_any_digest)
 
 
 @mutant(
@@ -186,4 +198,14 @@ def long_answers_unchecked() -> None:
 )
 def no_repair_once_answers_are_wanted_whole() -> None:
     """Once everybody is asked for long answers nothing is repaired any more."""
-    rewrite(fe._fetch, ("(not item.everyone_whole or item in asked_for_all)", "not item.everyone_whole"))
+    with_arguments(query._needs_repair, all_were_asked_whole=False)
+
+
+@mutant(
+    "a repair's proofs count for the query after it",
+    "docs/protocol.md, the query rule",
+    f"{FINDINGS}::test_what_a_repair_has_proven_holds_for_the_query_after_it",
+)
+def repairs_prove_nothing_to_queries() -> None:
+    """A liar that shows a record to repairs and not to queries holds a query up for ever."""
+    returns(Planner.proofs, (), inside=query._make_answerable)

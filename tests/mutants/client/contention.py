@@ -1,34 +1,51 @@
-"""Broken turns of clients that contend for an object, and the clock that they go by."""
+"""Broken turns of clients that contend for an object."""
 
-from qunfs.protocol.client import contention as co
-from qunfs.protocol.client import repair as rp
-from qunfs.protocol.client import server_choice as tr
-from qunfs.protocol.client import update_round as u
-from tests.mutants.mutant import become, mutant, rewrite
+from qunfs.protocol.client import contention, repair, update_round
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.update_round import UpdateRound
+from tests.mutants.client._patches import with_arguments
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
 
 TURNS = "docs/protocol.md, turns"
+NOBODY = "docs/protocol.md, what nobody can do"
 
 TAKING = "tests/protocol/test_turns.py"
-CLOCK = "tests/protocol/test_common_clock.py"
 BESIDE = f"{TAKING}::test_a_correct_client_has_its_share_beside_a_malevolent_one"
+SIEGE = "tests/simulation/test_siege.py::test_a_siege"
 
 
 @mutant("who does not get on asks for turns", TURNS, f"{BESIDE}[barriers]")
 def nobody_asks_for_turns() -> None:
     """Whoever goes on putting barriers on an object has it to itself."""
-    become(co.lost, lambda context, objects: None)
+    returns(contention.lost, None)
+
+
+@mutant("who does not get on asks for turns", NOBODY, f"{SIEGE}[-b 1 --mode safety --workload siege]")
+def the_quickest_wins() -> None:
+    """Whoever puts a barrier on an object in each round trip has it to itself."""
+    returns(contention.lost, None)
 
 
 @mutant("each loss counts", TURNS, f"{TAKING}::test_who_loses_again_and_again_asks_for_turns")
 def one_success_makes_up_for_all_losses() -> None:
     """Rivals that let a client through every now and then are never made to take turns."""
-    rewrite(co.got_on, ("- _REGAINED", "* 0"))
+
+    def forget_losses(context, objects):
+        for obj in objects:
+            context.losses.pop(obj, None)
+
+    replace(contention.got_on, forget_losses)
 
 
 @mutant("no liar says how long to wait", TURNS, f"{TAKING}::test_a_liar_does_not_say_how_long_to_wait")
 def liars_say_how_long_to_wait() -> None:
     """A client that one correct replica puts off sleeps through its turn."""
-    rewrite(u.UpdateRound.turn, ("sorted(waits, reverse=True)", "sorted(waits)"))
+
+    def shortest_first(real, quorums, waits):
+        return -real(quorums, [(-wait, servers) for wait, servers in waits])
+
+    wrap(update_round._credible_wait, shortest_first)
 
 
 @mutant(
@@ -38,19 +55,19 @@ def liars_say_how_long_to_wait() -> None:
 )
 def turns_are_taken_once() -> None:
     """While a client repairs one of an update's objects, the others go to somebody else."""
-    rewrite(rp.repair, ("            if rested:", "            if rested == turn:"))
+    replace(repair._Progress.takes_turns, lambda self: self._waited_at == self.steps)
 
 
 @mutant("a repair reads once", TURNS, f"{TAKING}::test_a_repair_reads_once")
 def every_step_reads() -> None:
     """A turn is spent on reading what has just been told."""
-    become(rp._copies, lambda plan: False)
+    returns(repair._copies, False)
 
 
 @mutant("whoever has the turn refuses nothing", TURNS, f"{TAKING}::test_whoever_has_the_turn_refuses_nothing")
 def others_pass_for_liars() -> None:
     """Servers that put a client off pass for refusing, so that the liars it has found are shown again."""
-    become(u.UpdateRound.meets_others, lambda self: False)
+    returns(UpdateRound.meets_others, False)
 
 
 @mutant(
@@ -60,4 +77,4 @@ def others_pass_for_liars() -> None:
 )
 def contention_is_held_against_servers() -> None:
     """Whoever is held up by other clients soon forgets which servers lie."""
-    rewrite(tr.Trust.reconsider, ("self._futile += in_vain", "self._futile += 1"))
+    with_arguments(Trust.reconsider, in_vain=True)

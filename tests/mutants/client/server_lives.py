@@ -1,13 +1,15 @@
-"""Broken beginnings: what a server asks before it serves anybody, what it takes over, and whose word still counts."""
+"""Broken knowledge of lives: whose word counts after a server has lost its disk."""
 
-from qunfs.protocol.client import server_lives as rn
-from tests.mutants.mutant import mutant, rewrite
+from operator import gt, lt
+
+from qunfs.protocol.client.server_lives import Renewals
+from qunfs.protocol.model.quorum import mask_of
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace
 
 LIVES = "docs/protocol.md, lives"
-LEARNING = "docs/protocol.md, learning anew"
+
 RULES = "tests/protocol/test_rules_lives.py"
-SCHEDULES = "tests/adversaries/test_lives_schedules.py"
-MENDS = "tests/adversaries/test_lives_mends.py"
 
 
 @mutant(
@@ -17,7 +19,11 @@ MENDS = "tests/adversaries/test_lives_mends.py"
 )
 def earlier_lives_count() -> None:
     """What a server said before it lost its disk counts with what others accept after they have told it all."""
-    rewrite(rn.Renewals._judge, ("said != self._known", "any(a < b for a, b in zip(said, self._known))"))
+
+    def only_those_behind(self):
+        self.apart = mask_of([server for server, said in self._told.items() if any(map(lt, said, self._known))])
+
+    replace(Renewals._judge, only_those_behind)
 
 
 @mutant(
@@ -27,4 +33,8 @@ def earlier_lives_count() -> None:
 )
 def whoever_does_not_know_counts() -> None:
     """What a server accepts before it knows of a life counts with what others accept who know."""
-    rewrite(rn.Renewals._judge, ("said != self._known", "any(a > b for a, b in zip(said, self._known))"))
+
+    def only_those_ahead(self):
+        self.apart = mask_of([server for server, said in self._told.items() if any(map(gt, said, self._known))])
+
+    replace(Renewals._judge, only_those_ahead)

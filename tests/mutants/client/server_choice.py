@@ -1,0 +1,152 @@
+"""Broken suspicion: what is held against servers, who is left out, and who is pardoned."""
+
+from qunfs.protocol.client import query_round, server_choice, update_round
+from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.update_round import UpdateRound
+from qunfs.protocol.model.evidence import Evidence
+from tests.mutants.client._patches import leaves_unchanged
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+CACHE = "docs/protocol.md, MACs say who, to whom, and of what"
+PARDON = "docs/decisions/0003"
+REPAIR = "docs/protocol.md, a client alone; paper 3.4"
+EVIDENCE = "docs/protocol.md, evidence"
+
+RULES = "tests/protocol/test_rules_client.py"
+TRUST = "tests/protocol/test_trust.py"
+SCENARIOS = "tests/protocol/test_scenarios.py"
+FINDINGS = "tests/protocol/test_evidence.py"
+
+
+@mutant("whose histories are refused is shown last", CACHE, f"{RULES}::test_a_history_with_a_bad_mac_is_forgotten")
+def nobody_is_suspected() -> None:
+    """Who is complained about is shown as before."""
+    returns(Trust.accuse, None)
+
+
+@mutant(
+    "who issued bad MACs to more than can lie is left out",
+    CACHE,
+    f"{RULES}::test_who_issued_bad_macs_to_more_than_can_lie_is_left_out",
+)
+def nobody_is_left_out() -> None:
+    """A server that is known to be malevolent is shown."""
+    replace(Trust.left_out, lambda self, server: server in self._doubted)
+
+
+@mutant(
+    "who was left out is shown again when nothing else helps",
+    "docs/decisions/0003",
+    f"{TRUST}::test_who_was_left_out_is_tried_again_when_nothing_helps",
+)
+def left_out_for_good() -> None:
+    """Correct servers that were accused because clocks differ stay left out."""
+    leaves_unchanged(Trust._drop_doubts, "_reporters")
+
+
+@mutant(
+    "doubts that do not help are dropped",
+    "docs/decisions/0003",
+    f"{TRUST}::test_doubts_that_do_not_help_are_dropped",
+)
+def doubted_for_good() -> None:
+    """What explains all complaints is believed whatever comes of it."""
+    leaves_unchanged(Trust._drop_doubts, "_refusing", "_futile", "_explanations")
+
+
+@mutant(
+    "who is connected anew is pardoned",
+    PARDON,
+    f"{TRUST}::test_who_was_left_out_and_is_connected_anew_is_pardoned",
+    f"{TRUST}::test_a_client_shows_a_server_again_that_was_replaced",
+)
+def nobody_is_pardoned() -> None:
+    """An honest server in the place of a liar is left out as the liar was."""
+    returns(Trust.pardon, [])
+
+
+@mutant("who is connected anew is pardoned", PARDON, f"{TRUST}::test_a_client_shows_a_server_again_that_was_replaced")
+def what_liars_showed_is_kept() -> None:
+    """Bad MACs of before are shown as those of the honest server."""
+    returns(HistoryCache.forget_all, None, inside=Client._pardon)
+
+
+@mutant("pardons are ever rarer", PARDON, f"{TRUST}::test_a_liar_that_connects_again_and_again_is_pardoned_ever_less")
+def whoever_connects_is_pardoned() -> None:
+    """A liar has only to connect again and again to be shown always."""
+    returns(server_choice._next_pardon, 0)
+
+
+@mutant(
+    "suspected servers' views come last",
+    REPAIR,
+    f"{SCENARIOS}::test_bad_macs_for_some_servers_hold_nobody_up",
+    quick=False,
+)
+def suspicion_has_no_effect() -> None:
+    """Views are tried in one order whatever happened."""
+    returns(Trust._rank_to_show, 0)
+    returns(Trust.left_out, False)
+
+
+@mutant(
+    "a complaint has two explanations",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
+)
+def only_issuers_are_doubted() -> None:
+    """Whoever's MACs are refused is done without, and those who refuse them never are."""
+
+    def of_all_issuers(real, disputes, shown, accepting, quorums):
+        accused = {issuer for issuer, reporters in disputes if reporters & accepting}
+        return (cover for cover in real(disputes, shown, accepting, quorums) if set(cover) == accused)
+
+    wrap(server_choice._covers, of_all_issuers)
+
+
+@mutant(
+    "who refuses without a reason counts as refusing",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
+)
+def refusals_say_nothing() -> None:
+    """An explanation may need servers to accept that refuse whatever they are shown."""
+    returns(Trust._presumed_refusing, [0])
+
+
+@mutant("proven liars come last", EVIDENCE, f"{FINDINGS}::test_proven_liars_come_last_and_quorums_stay_possible")
+def proven_liars_are_asked_as_before() -> None:
+    """A proven liar is asked like anybody who was late to be found out."""
+    returns(Evidence.is_proven, False, inside=Trust._rank_to_ask)
+    returns(Evidence.is_proven, False, inside=Trust._rank_to_show)
+
+
+@mutant(
+    "no answer is no wrong answer",
+    EVIDENCE,
+    f"{FINDINGS}::test_another_answer_than_what_counts_is_a_lie_and_none_is_not",
+)
+def who_has_not_run_the_method_lies() -> None:
+    """A correct server that holds a version by object sync is taken for a liar."""
+    wrap(
+        update_round._has_run_method, lambda real, status, answer: real(status, b"any"), inside=UpdateRound.contradicted
+    )
+
+
+@mutant(
+    "answers are compared at one version",
+    EVIDENCE,
+    f"{FINDINGS}::test_answers_at_other_versions_and_refusals_are_no_lies",
+)
+def whoever_is_behind_lies() -> None:
+    """A correct server that answers from another version is taken for a liar."""
+    returns(query_round._versions, (), inside=query_round._contradicted)
+
+
+@mutant("refusals are no answers", EVIDENCE, f"{FINDINGS}::test_refusals_differ_between_whole_answers_and_digests")
+def refusals_are_lies() -> None:
+    """A correct server that refuses is taken for a liar."""
+    returns(query_round._is_answer, True, inside=query_round._contradicted)

@@ -1,0 +1,63 @@
+"""Broken waiting: for the client's own operations, for buffers, and for silent servers."""
+
+from qunfs.protocol.client.quorum_rpc import QuorumRpc
+from qunfs.protocol.client.state_machine import Client
+from tests.mutants.client._patches import leaves_unchanged
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns
+
+CLIENT = "docs/protocol.md, a client alone"
+
+RULES = "tests/protocol/test_rules_client.py"
+
+
+@mutant("a client never contends with itself", CLIENT, f"{RULES}::test_updates_of_one_object_queue_up")
+def no_queues() -> None:
+    """Updates of one client race for an object."""
+    returns(Client._enter_queues, True)
+
+
+@mutant(
+    "buffers before an operation starts",
+    "docs/protocol.md, finite buffers",
+    f"{RULES}::test_an_operation_waits_for_n_buffers",
+)
+def no_buffers() -> None:
+    """Any number of operations is under way."""
+    returns(Client._has_buffers, True)
+
+
+@mutant(
+    "buffers come back",
+    "docs/protocol.md, finite buffers",
+    f"{RULES}::test_an_operation_waits_for_n_buffers",
+)
+def buffers_are_lost() -> None:
+    """A client stops when its buffers are used up."""
+    leaves_unchanged(Client._end, "_buffers")
+
+
+@mutant("silent servers are resent to", CLIENT, f"{RULES}::test_silent_servers_are_asked_again_and_others_too")
+def silent_servers_are_dropped() -> None:
+    """A request that was lost is not sent again."""
+    replace(QuorumRpc._resend, lambda self, phase, now: setattr(phase, "resend_at", now + 1e9))
+
+
+@mutant(
+    "further servers are probed when replies are late",
+    CLIENT,
+    f"{RULES}::test_silent_servers_are_asked_again_and_others_too",
+)
+def no_probing() -> None:
+    """A silent server of the preferred quorum holds an operation up."""
+    replace(QuorumRpc._probe, lambda self, phase, now: setattr(phase, "probe_at", now + 1e9))
+
+
+@mutant(
+    "when all are asked, nobody is waited for long beyond a quorum",
+    CLIENT,
+    f"{RULES}::test_who_says_nothing_is_not_waited_for_when_all_are_asked",
+)
+def the_silent_are_waited_for() -> None:
+    """A liar that now and then says nothing has a client's turns end before it has done anything."""
+    returns(QuorumRpc._limit_wait, None)
