@@ -1,29 +1,30 @@
 """Random schedules lose nothing that is established; where a rule is broken, they do."""
 
+import multiprocessing
+from concurrent.futures import ProcessPoolExecutor
+
 import pytest
 
-from qunfs.protocol.model import classify as c
-from qunfs.protocol.replica import acceptance as a
+from qunfs.protocol.model import classify
 from tests.adversaries.search import search, shrunk
-from tests.mutants.mutant import rewrite
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.patching import replace
+
+
+def _copy_without_a_repairable_set():
+    replace(classify._may_be_established, lambda quorums, holders, builders: quorums.exceeds_malevolent(holders))
+
 
 BROKEN = {
-    "a minority's barrier binds": (
-        c.classify,
-        "quorums.contains_quorum(orders[bar_cand])",
-        "quorums.contains_repairable(orders[bar_cand])",
-    ),
-    "whatever more than liars hold is copied": (
-        c._source,
-        "quorums.contains_repairable(mask | builders.get(segment[0], 0))",
-        "True",
-    ),
-    "what a copy builds on is forgotten": (
-        a._base,
-        "return history.head if is_proven else history.base",
-        "return history.base",
-    ),
+    "a minority's barrier binds": MUTANTS["copy_at_a_repairable_barrier"].apply,
+    "whatever more than liars hold is copied": _copy_without_a_repairable_set,
+    "what a copy builds on is forgotten": MUTANTS["nothing_is_proved"].apply,
 }
+
+
+def _loses_something(name):
+    BROKEN[name]()
+    return any(search(seed, 1000, [(1, 2)], [2]) for seed in range(20))
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -34,10 +35,6 @@ def test_nothing_established_is_lost(seed):
 
 @pytest.mark.parametrize("name", BROKEN)
 def test_a_broken_rule_loses_something(name):
-    function, rule, instead = BROKEN[name]
-    code = function.__code__
-    rewrite(function, (rule, instead))
-    try:
-        assert any(search(seed, 1000, [(1, 2)], [2]) for seed in range(20))
-    finally:
-        function.__code__ = code
+    """In a child process, because a mutant cannot be undone."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as child:
+        assert child.submit(_loses_something, name).result()

@@ -145,29 +145,37 @@ class Proof:
 
 
 def proven(quorums: QuorumSystem, sets: Iterable[ObjectHistorySet]) -> Proof:
-    """What some set proves established; a proof on one object holds for the whole operation.
-
-    A quorum of histories proves a record that they all hold.  Bases of more servers than can lie prove no more than
-    their version: a replica may have as its base a record of it that nobody else has accepted.
-    """
+    """What any of the sets proves to be established.  A proof on one object holds for the whole operation."""
     established = {ZERO}
     versions: set[Segment] = set()
     for histories in sets:
         groups = histories.groups
         if len(groups) == 1 and quorums.contains_quorum(groups[0][1]):
             established.update([r for r in groups[0][0].records if r.kind is not _BARRIER])
-            continue
-        bases: dict[Segment, int] = {}
-        for history, mask in groups:
-            base = history.base
-            bases[base.segment] = bases.get(base.segment, 0) | mask
-        versions.update([segment for segment, mask in bases.items() if quorums.exceeds_malevolent(mask)])
-        for record, mask in histories.orders().items():
-            if record.kind is not _BARRIER and quorums.contains_quorum(mask):
-                established.add(record)
+        else:
+            established.update(_proven_by_quorum(quorums, histories))
+            versions.update(_proven_by_bases(quorums, histories))
     proof = Proof(established)
     proof.versions.update(versions)
     return proof
+
+
+def _proven_by_quorum(quorums: QuorumSystem, histories: ObjectHistorySet) -> list[Candidate]:
+    """The records that a quorum holds, except barriers."""
+    orders = histories.orders()
+    return [record for record, mask in orders.items() if record.kind is not _BARRIER and quorums.contains_quorum(mask)]
+
+
+def _proven_by_bases(quorums: QuorumSystem, histories: ObjectHistorySet) -> list[Segment]:
+    """The versions that are the base at more servers than can lie.
+
+    This proves no particular record: a replica's base may be a renewal that no other replica has accepted.
+    """
+    bases: dict[Segment, int] = {}
+    for history, mask in histories.groups:
+        segment = history.base.segment
+        bases[segment] = bases.get(segment, 0) | mask
+    return [segment for segment, mask in bases.items() if quorums.exceeds_malevolent(mask)]
 
 
 def unanimous(quorums: QuorumSystem, view: ObjectHistorySet) -> Classification | None:
@@ -189,34 +197,55 @@ def classify(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Cla
     if not view.groups:
         return _UNTOUCHED
     orders = view.orders()
-    bar_cand, latest = None, ZERO_TIMESTAMP
-    for record, mask in orders.items():
-        if record.lt > latest:
-            latest = record.lt
-        is_later = record.kind is _BARRIER and (bar_cand is None or record.lt > bar_cand.lt)
-        if is_later and quorums.contains_repairable(mask):
-            bar_cand = record
+    latest = max([record.lt for record in orders])
+    bar_cand = _barrier_candidate(quorums, orders)
     for record in orders:
-        if record.lt == latest and record in proof:
+        if _allows_method(record, latest, proof):
             return Classification(_METHOD, record, bar_cand, latest)
-    under = bar_cand is not None and latest == bar_cand.lt and quorums.contains_quorum(orders[bar_cand])
-    return Classification(Kind.COPY if under else _BARRIER, _source(quorums, view, proof), bar_cand, latest)
+    copies = bar_cand is not None and _allows_copy(quorums, bar_cand, orders[bar_cand], latest)
+    return Classification(Kind.COPY if copies else _BARRIER, _source(quorums, view, proof), bar_cand, latest)
+
+
+def _barrier_candidate(quorums: QuorumSystem, orders: dict[Candidate, int]) -> Candidate | None:
+    """The latest barrier that a repairable set holds."""
+    found: Candidate | None = None
+    for record, mask in orders.items():
+        if record.kind is _BARRIER and (found is None or record.lt > found.lt) and quorums.contains_repairable(mask):
+            found = record
+    return found
+
+
+def _allows_method(record: Candidate, latest: LogicalTimestamp, proof: Proof) -> bool:
+    """A METHOD builds only on a proven record, and only if the view shows nothing later."""
+    return record.lt == latest and record in proof
+
+
+def _allows_copy(quorums: QuorumSystem, bar_cand: Candidate, holders: int, latest: LogicalTimestamp) -> bool:
+    """A COPY follows only a barrier that a quorum holds, and only if the view shows nothing later."""
+    return bar_cand.lt == latest and quorums.contains_quorum(holders)
 
 
 def _source(quorums: QuorumSystem, view: ObjectHistorySet, proof: Proof) -> Candidate:
-    """The version that began last of those that are or may be established; of its records the latest.
+    """What a repair copies: the latest record of the newest version that is, or may be, established."""
+    sources = [ZERO]
+    records, builders = view.orders(), view.builders()
+    for segment, holders in view.holders().items():
+        if segment in proof.versions or _may_be_established(quorums, holders, builders.get(segment[0], 0)):
+            sources.append(max([record for record in records if record.segment == segment], key=_by_time))
+    return max(sources, key=_by_version)
 
-    Whoever holds what builds on a version vouches for that one too.
+
+def _may_be_established(quorums: QuorumSystem, holders: int, builders: int) -> bool:
+    """Whether more servers than can lie hold a version, and a repairable set vouches for it.
+
+    The ``builders``, which hold a version built on this one, vouch for it too.
     """
-    chosen = ZERO
-    holders, builders = view.holders(), view.builders()
-    for segment, mask in holders.items():
-        if segment[0] > chosen.src and (
-            segment in proof.versions
-            or (quorums.exceeds_malevolent(mask) and quorums.contains_repairable(mask | builders.get(segment[0], 0)))
-        ):
-            chosen = max([record for record in view.orders() if record.segment == segment], key=_by_time)
-    return chosen
+    return quorums.exceeds_malevolent(holders) and quorums.contains_repairable(holders | builders)
+
+
+def _by_version(record: Candidate) -> LogicalTimestamp:
+    """Renewing a version does not make it newer."""
+    return record.src
 
 
 def _by_time(record: Candidate) -> LogicalTimestamp:
@@ -263,26 +292,43 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
 def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
     """The candidate of any request: every view is classified, with what all of it proves."""
     for view in request.views:
-        if not (quorums.is_view(view.mask) or (view.mask == 0 and request.kind is Kind.METHOD)):
-            raise RequestRefused("a view must show exactly a quorum of histories")
+        _check_view(quorums, view, request.kind)
     proof = proven(quorums, (*request.views, *request.evidence))
     classes = [classify(quorums, view, proof) for view in request.views]
+    lt = _timestamp(request, classes)
+    kinds = {c.kind for c in classes}
+    if not _is_called_for(request.kind, kinds):
+        shown = ", ".join(sorted(k.name for k in kinds))
+        raise RequestRefused(f"{request.kind.name} requested where the views show {shown}")
     objects = tuple(view.obj for view in request.views)
     conditioned = tuple(c.obj_cand for c in classes)
     lt_co = tuple(c.src for c in conditioned)
-    time = 1 + max(c.latest.time for c in classes)
-    digest = _digest(request, [c.packed_lt for c in conditioned])
-    lt = LogicalTimestamp(time, int(request.kind is Kind.BARRIER), request.client, digest)
-    kinds = {c.kind for c in classes}
-    if request.kind is Kind.METHOD and kinds == {Kind.METHOD}:
+    if request.kind is _METHOD:
         return Setup(method(lt, objects, lt_co, cur=tuple(c.lt for c in conditioned)), conditioned)
-    if request.kind is Kind.BARRIER and Kind.METHOD not in kinds:
+    if request.kind is _BARRIER:
         return Setup(barrier(lt, objects, lt_co), conditioned)
-    if request.kind is Kind.COPY and kinds == {Kind.COPY}:
-        barriers = tuple([c.bar_cand for c in classes if c.bar_cand is not None])
-        return Setup(_setup_copy(lt, objects, lt_co, barriers, conditioned, proof), conditioned, barriers)
-    shown = ", ".join(sorted(k.name for k in kinds))
-    raise RequestRefused(f"{request.kind.name} requested where the views show {shown}")
+    barriers = tuple([c.bar_cand for c in classes if c.bar_cand is not None])
+    return Setup(_setup_copy(lt, objects, lt_co, barriers, conditioned, proof), conditioned, barriers)
+
+
+def _check_view(quorums: QuorumSystem, view: ObjectHistorySet, kind: Kind) -> None:
+    """A view shows exactly a quorum.  Only a METHOD may show nothing, for an object that is still at ⟨0⟩."""
+    if not (quorums.is_view(view.mask) or (view.mask == 0 and kind is _METHOD)):
+        raise RequestRefused("a view must show exactly a quorum of histories")
+
+
+def _timestamp(request: Request, classes: list[Classification]) -> LogicalTimestamp:
+    """One timestamp for all objects of a request, later than everything that its views show."""
+    time = 1 + max(c.latest.time for c in classes)
+    digest = _digest(request, [c.obj_cand.packed_lt for c in classes])
+    return LogicalTimestamp(time, int(request.kind is _BARRIER), request.client, digest)
+
+
+def _is_called_for(requested: Kind, classified: set[Kind]) -> bool:
+    """Every object must call for a METHOD or COPY.  A BARRIER is allowed unless an object is ready for a METHOD."""
+    if requested is _BARRIER:
+        return _METHOD not in classified
+    return classified == {requested}
 
 
 def _setup_copy(

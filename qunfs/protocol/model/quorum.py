@@ -119,8 +119,7 @@ class QuorumSystem(metaclass=ABCMeta):
 class ThresholdQuorums(QuorumSystem):
     """The threshold construction of section 3.3: any q servers are a quorum, any r of them a repairable set.
 
-    Any t servers may be faulty, and any b <= t of them malevolent, the others only crashed (section 3.1).  Then (2)
-    says q + t <= n, (3) 2q - b - n >= r, and (4) q + r - n > b.
+    Any t servers may be faulty, and any b <= t of them malevolent, the others only crashed (section 3.1).
     """
 
     def __init__(self, n: int, b: int, t: int, q: int, r: int) -> None:
@@ -128,12 +127,24 @@ class ThresholdQuorums(QuorumSystem):
         self.n, self.b, self.t, self.q, self.r = n, b, t, q, r
         if not 0 <= self.b <= self.t:
             raise LocalError(f"b={self.b} malevolent servers cannot exceed t={self.t} faulty ones; need 0 <= b <= t")
-        if self.q + self.t > self.n:
+        if not self._operations_can_complete():
             raise LocalError(f"n={self.n} servers are too few for t={self.t}, b={self.b}: q={self.q} and q+t > n (2)")
-        if 2 * self.q - self.b - self.n < self.r:
+        if not self._established_is_repairable():
             raise LocalError(f"constraint (3) violated: 2q-b-n < r for n={self.n} q={self.q} r={self.r} b={self.b}")
-        if self.q + self.r - self.n <= self.b:
+        if not self._established_excludes_others():
             raise LocalError(f"constraint (4) violated: q+r-n <= b for n={self.n} q={self.q} r={self.r} b={self.b}")
+
+    def _operations_can_complete(self) -> bool:
+        """Constraint (2): a quorum is left when t servers fail."""
+        return self.q + self.t <= self.n
+
+    def _established_is_repairable(self) -> bool:
+        """Constraint (3): every quorum shows an established candidate as repairable, even if b servers hide it."""
+        return 2 * self.q - self.b - self.n >= self.r
+
+    def _established_excludes_others(self) -> bool:
+        """Constraint (4): no rival of an established candidate is repairable, even if b servers claim to hold it."""
+        return self.q + self.r - self.n > self.b
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ThresholdQuorums) and self._sizes() == other._sizes()
