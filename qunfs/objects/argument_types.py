@@ -1,8 +1,8 @@
-"""The exact types of what msgpack decoded, asked for before anything that has an annotation touches it.
+"""Checks of an argument's exact types, made before any annotated code touches it.
 
-Compiled code takes True for an int where an annotation says so, and raises TypeError where the Python sources go on.
-What a malevolent client says must come to the same at every replica, whichever code it runs: a method declares the
-shapes of its argument, and gets no other.
+Compiled code converts True to an int where an annotation says so, and raises TypeError where interpreted code goes on.
+A malevolent client's argument must have the same effect at every replica, compiled or not.  So each method declares the
+shapes of its argument, and is called with no others.
 """
 
 from collections.abc import Iterable
@@ -27,7 +27,7 @@ def fields(*types: type | tuple[type, ...]) -> Shapes:
 
 
 def shape_of(value: Any) -> object:
-    """What :class:`Shapes` are made of."""
+    """The type of a value, or for a tuple the types of its fields."""
     kind: object = type(value)
     if kind is not tuple:
         return kind

@@ -19,7 +19,7 @@ from qunfs.objects.permissions import (
     require_write,
     without_set_id,
 )
-from qunfs.objects.state import DIRECTORY_BYTES, TARGET_ROW, VERIFIER_ROW, Attributes
+from qunfs.objects.state import DIRECTORY_BYTES, DIRECTORY_LINKS, TARGET_ROW, VERIFIER_ROW, Attributes
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -63,12 +63,12 @@ class Changes:
 
     @property
     def writes(self) -> bool:
-        """Whether they are to contents."""
+        """Whether these changes affect the contents."""
         return self.size is not None or self.wrote or self.store is not None
 
     @property
     def nothing(self) -> bool:
-        """Whether there are none, for which nobody needs a permission."""
+        """Whether nothing changes, which needs no permission."""
         alone = self.mode is None and self.uid is None and self.gid is None
         return alone and self.atime is None and self.mtime is None and not self.writes
 
@@ -134,7 +134,7 @@ def new_attributes(call: Invocation, directory: Attributes, kind: int, changes: 
     return Attributes(
         kind,
         mode,
-        2 if is_directory else 1,
+        DIRECTORY_LINKS if is_directory else 1,
         cred.uid if changes.uid is None else changes.uid,
         gid,
         size,
@@ -283,7 +283,7 @@ def _claim_contents(attributes: Attributes, changes: Changes) -> None:
 
 
 def _new_time(call: Invocation, attributes: Attributes, old: int, new: Any) -> int:
-    """A time to set; who only writes to another's file cannot pretend to have done so at any other time."""
+    """The time to set.  A user who merely writes to another's file cannot choose it."""
     if new is True:
         return call.now
     time: int = new

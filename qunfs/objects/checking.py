@@ -1,8 +1,8 @@
-"""Methods for checking and mending the namespace as a whole; only the superuser may call them.
+"""Methods that check and repair the namespace as a whole; only the superuser may call them.
 
-What is mended is what no other method leaves behind: something else went wrong before.  A method therefore believes
-nothing that it can see for itself, and what it cannot see is bound to the ctime of the object, which every change of
-its names moves on: RETRY when somebody has been there since the caller looked.
+They repair states that no other method leaves behind, so they verify whatever they can see for themselves.  The rest is
+guarded by the object's ctime, which advances whenever its names change: they answer RETRY if the object has changed
+since the caller looked.
 """
 
 from typing import Any, Final
@@ -16,6 +16,7 @@ from qunfs.objects.permissions import is_superuser
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
     COOKIE_ROWS,
+    DIRECTORY_LINKS,
     DIRECTORY_ROW,
     ENTRY_ROWS,
     FIRST_COOKIE,
@@ -79,8 +80,11 @@ def rows(call: Invocation) -> tuple[list[tuple[bytes, bytes]], bool]:
 
 @query("fsck.names", fields(int, tuple))
 def names(call: Invocation) -> tuple[list[tuple[int, int, int] | None], bool, int | None]:
-    """Of (id, (directory, name) ...), at one moment: what the names are bound to (id, type, cookie), and of the object
-    whether it is there and its parent.  Its attributes are in the answer."""
+    """Read several names of an object atomically.  The argument is (id, (directory, name) ...).
+
+    Returns each name's entry (id, type, cookie), whether the object exists, and its parent.  Its attributes are in the
+    answer.
+    """
     obj, wanted = call.argument
     _require_superuser(call)
     pairs: tuple[Any, ...] = wanted
@@ -112,9 +116,10 @@ def _bound(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directo
 
 @update("fsck.unbind", fields(int, bytes, int, int, bytes))
 def unbind(call: Invocation) -> None:
-    """Take away a name too many: (directory, name, id, directory to keep it in, name there), 0 and nothing for none.
+    """Remove a name of a missing object, or the second name of a directory.
 
-    That is the name of an object that is not there, or a second one of a directory which its parent has.
+    The argument is (directory, name, id, directory of the name to keep, name to keep).  The last two are 0 and empty if
+    no name is kept.
     """
     where, name, obj, keep_dir, keep_name = call.argument
     _require_superuser(call)
@@ -132,7 +137,7 @@ def unbind(call: Invocation) -> None:
 
 @update("fsck.retype", fields(int, bytes, int))
 def retype(call: Invocation) -> None:
-    """Have the entry of (directory, name, id) say the type that the object has."""
+    """Set the type in the entry (directory, name, id) to that of its object."""
     where, name, obj = call.argument
     _require_superuser(call)
     call.expect(where, obj)
@@ -146,7 +151,7 @@ def retype(call: Invocation) -> None:
 
 @update("fsck.reparent", fields(int, bytes, int, int, int))
 def reparent(call: Invocation) -> None:
-    """Have a directory say the parent that has its name: (that, name, id, the parent it says, topology generation)."""
+    """Correct a directory's parent.  The argument is (true parent, name, id, recorded parent, topology generation)."""
     where, name, obj, said, generation = call.argument
     _require_superuser(call)
     call.expect(where, obj, TOPOLOGY)
@@ -232,7 +237,7 @@ def index(call: Invocation) -> bool:
         _give_cookie(directory, view, name, entry)
         mends += 1
     whole = mends == len(lost) + len(names_by_cookie)
-    directory.attributes.nlink = 2 + subdirectories
+    directory.attributes.nlink = DIRECTORY_LINKS + subdirectories
     header.entries = entries
     directory.write_header()
     directory.node.modify(call.now)

@@ -12,6 +12,7 @@ from qunfs.objects.invocation import Invocation, Node, Refusal, query
 from qunfs.objects.permissions import READ, SEARCH, allows, require
 from qunfs.objects.state import (
     COOKIE_ROWS,
+    DIRECTORY_LINKS,
     DIRECTORY_ROW,
     FIRST_COOKIE,
     Attributes,
@@ -30,6 +31,8 @@ _PAGE_ENTRIES_MAX: Final = 2048
 _PAGE_BYTES_MAX: Final = 256 * 1024
 """A page stays well below Limits.answer_bytes_max whatever the caller asks for."""
 
+_DOT_COOKIE: Final = 1
+_DOT_DOT_COOKIE: Final = 2
 _AFTER_COOKIE_ROWS: Final = bytes((COOKIE_ROWS[0] + 1,))
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _OK: Final = int(nfsstat3.NFS3_OK)
@@ -93,7 +96,7 @@ class Directory:
     def count_subdirectory(self, change: int) -> None:
         """A subdirectory's ``..`` is a link to its parent.  MLINK when there are too many."""
         self.attributes.nlink += change
-        if change > 0 and self.attributes.nlink > SUBDIRECTORIES_MAX + 2:
+        if change > 0 and self.attributes.nlink > SUBDIRECTORIES_MAX + DIRECTORY_LINKS:
             raise Refusal(nfsstat3.NFS3ERR_MLINK)
 
     def move_to(self, parent: int) -> None:
@@ -184,7 +187,7 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     """READDIR of (cookie, entries at most, bytes at most, bytes an entry has besides its name).
 
     Gives entries (name, id, type, cookie) behind the cookie, and whether they are the last; TOOSMALL if none fits.
-    An id is as good as a path: who may not search the directory gets others than those of what is in it.
+    An id gives access to its object, so a caller who may not search the directory gets stand-in ids.
     """
     cookie, entries_max, bytes_max, overhead = call.argument
     if overhead < 0:
@@ -196,7 +199,7 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
     entries_max, room = min(entries_max, _PAGE_ENTRIES_MAX), min(bytes_max, _PAGE_BYTES_MAX)
     page: list[tuple[bytes, int, int, int]] = []
     for entry in _entries_behind(obj, directory, cookie):
-        room -= overhead + (len(entry[0]) + 3 & ~3)
+        room -= overhead + (len(entry[0]) + 3 & ~3)  # XDR pads a name to a multiple of four bytes
         if room < 0 and not page:
             raise Refusal(nfsstat3.NFS3ERR_TOOSMALL)
         if room < 0 or len(page) >= entries_max:
@@ -209,10 +212,10 @@ def readdir(call: Invocation) -> tuple[list[tuple[bytes, int, int, int]], bool]:
 
 
 def _entries_behind(obj: int, directory: Directory, cookie: int) -> Iterator[tuple[bytes, int, int, int]]:
-    if cookie < 1:
-        yield b".", obj, _DIRECTORY, 1
-    if cookie < 2:
-        yield b"..", directory.header.parent, _DIRECTORY, 2
+    if cookie < _DOT_COOKIE:
+        yield b".", obj, _DIRECTORY, _DOT_COOKIE
+    if cookie < _DOT_DOT_COOKIE:
+        yield b"..", directory.header.parent, _DIRECTORY, _DOT_DOT_COOKIE
     first = max(cookie + 1, FIRST_COOKIE)
     for key, name in directory.node.view.scan(cookie_key(first), _AFTER_COOKIE_ROWS):
         entry = directory.find(name)

@@ -5,6 +5,7 @@ from qunfs.objects.ids import DIRECTORY_TYPE, ROOT, TOPOLOGY, TOPOLOGY_TYPE
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
     DIRECTORY_BYTES,
+    DIRECTORY_LINKS,
     DIRECTORY_ROW,
     GENERATION_ROW,
     Attributes,
@@ -17,7 +18,7 @@ from qunfs.protocol.model.operation import TYPE_KEY
 def genesis_rows(uid: int, gid: int, mode: int, time_ns: int) -> dict[int, dict[bytes, bytes]]:
     """The rows of the initial version of the root directory and the topology object, types included."""
     times = (time_ns, time_ns, time_ns)
-    root = Attributes(ftype3.NF3DIR, mode & 0o7777, 2, uid, gid, DIRECTORY_BYTES, (0, 0), *times, b"", 0)
+    root = Attributes(ftype3.NF3DIR, mode & 0o7777, DIRECTORY_LINKS, uid, gid, DIRECTORY_BYTES, (0, 0), *times, b"", 0)
     return {
         ROOT: {
             ATTRIBUTES_ROW: root.pack(),

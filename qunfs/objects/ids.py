@@ -46,7 +46,7 @@ def is_valid(obj: int) -> bool:
 
 
 def part_of_files(obj: float) -> float:
-    """Which part of all files has an id up to this one, ids being random; directories come after them."""
+    """The fraction of all files with an id up to this one.  Ids are random; those of directories come last."""
     return min(1.0, max(0.0, (obj - _FILE_BIT) / (1 << RANDOM_BITS)))
 
 
@@ -58,7 +58,7 @@ def type_of(obj: int) -> str:
 
 
 def disguised(where: int, cookie: int, directory: bool) -> int:
-    """An id for an entry of a directory that says nothing of the object, and names none; each entry has its own."""
+    """A stand-in id for a directory entry.  It differs between entries, names no object and hides the real id."""
     digest = blake2b(_ID.pack(cookie), digest_size=8, key=_ID.pack(where), person=b"disguised").digest()
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     word: int = _ID.unpack(digest)[0]

@@ -193,7 +193,7 @@ def query(
 def update(name: str, takes: Shapes, *, grows: bool = False) -> Callable[[Body], Body]:
     """Register an update of the namespace, as :func:`query` does; the body changes nodes and returns its result.
 
-    ``grows``: it is not for full disks.
+    ``grows``: it is refused when disks are full.
     """
 
     def decorate(body: Body) -> Body:

@@ -1,8 +1,8 @@
-"""Methods that put the tree of a dump into a new cluster; only the superuser may call them.
+"""Methods that load the tree of a dump into a new cluster; only the superuser may call them.
 
-The root directory steps aside first and comes back last, with all that it names: nobody sees half a tree.  Objects get
-the ids and times that they had, so each must be one that has never been there, or one that a load which was broken off
-has left.  An object comes in one piece or in several; the last one has its attributes, without which it is absent.
+The root directory is hidden first and restored last, so nobody sees half a tree.  Objects keep their ids and times, so
+each id must be unused or left over from an interrupted load.  An object arrives in one or more pieces.  The last has
+its attributes; until then the object is absent.
 """
 
 from typing import Any, Final
@@ -30,6 +30,7 @@ from qunfs.objects.permissions import MODE_BITS, is_superuser
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
     DIRECTORY_BYTES,
+    DIRECTORY_LINKS,
     DIRECTORY_ROW,
     DUMP_ROW,
     FIRST_COOKIE,
@@ -50,7 +51,7 @@ DUMP_BYTES: Final = 16
 """A dump is named by a UUID."""
 
 CTIME_MAX: Final = TIME_MAX - (1 << 60)
-"""Each change moves a ctime on: from here there are 36 years left."""
+"""Every change advances a ctime; this bound leaves 36 years before it overflows."""
 
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
 _ATTRIBUTES: Final = fields(*[int] * 11, bytes, int)
@@ -67,9 +68,9 @@ _AFTER_XATTR_ROWS: Final = bytes((XATTR_ROWS[0] + 1,))
 
 @update("load.begin", one_of(bytes))
 def begin(call: Invocation) -> None:
-    """Have the root directory, which must be empty, step aside for the tree of the dump of this name.
+    """Hide the root directory, which must be empty, while the named dump is loaded.
 
-    Nothing changes when it has done so already; EXIST when it was for another dump.
+    Does nothing if it is already hidden for this dump; EXIST if it is hidden for another.
     """
     dump: bytes = call.argument
     _require_superuser(call)
@@ -155,7 +156,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         kind not in _TYPES
         or is_directory(obj) != directory
         or not 0 <= mode <= MODE_BITS
-        or not (2 <= nlink <= SUBDIRECTORIES_MAX + 2 if directory else 0 < nlink <= LINK_MAX)
+        or not (0 <= nlink - DIRECTORY_LINKS <= SUBDIRECTORIES_MAX if directory else 0 < nlink <= LINK_MAX)
         or not (0 <= uid <= ID_MAX and 0 <= gid <= ID_MAX)
         or not (TIME_MIN <= atime <= TIME_MAX and TIME_MIN <= mtime <= TIME_MAX and TIME_MIN <= ctime <= CTIME_MAX)
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)

@@ -33,6 +33,8 @@ GENERATION_ROW: Final = b"g"
 DIRECTORY_BYTES: Final = 4096
 """The size that a directory shows."""
 
+DIRECTORY_LINKS: Final = 2
+"""The link count of a directory without subdirectories: its name and its ``.``."""
 FIRST_COOKIE: Final = 3
 """0 starts a listing, 1 and 2 are ``.`` and ``..``."""
 

@@ -230,13 +230,13 @@ def test_changed_bytes(payload: bytes, data: st.DataObject) -> None:
 
 
 @given(st.lists(VALUES, min_size=6, max_size=6), st.data())
-def test_operations_of_odd_callings(odd: list[object], data: st.DataObject) -> None:
+def test_operations_of_odd_headers(odd: list[object], data: st.DataObject) -> None:
     """Types, method, version, uid, gid and groups of any type and size: refused, or read as they are."""
     fields = [OPERATION.types, OPERATION.method, OPERATION.version, *OPERATION.credentials]
     for place in data.draw(st.sets(st.integers(0, 5), max_size=2)):
         fields[place] = odd[place]
     packed: bytes = msgpack.packb(fields)
-    once = operation._ONCE.pack(5, A, b"s" * 16, 9, len(packed), 2)
+    once = operation._FIXED.pack(5, A, b"s" * 16, 9, len(packed), 2)
     wire = once + packed + A.to_bytes(8, "big") + B.to_bytes(8, "big") + b"x"
     with suppress(MalformedMessage):
         parsed = parse_operation_untrusted(wire)
@@ -270,14 +270,14 @@ def test_operations_of_odd_callings(odd: list[object], data: st.DataObject) -> N
     ids=str,
 )
 def test_operations_out_of_bounds(changes: dict[str, Any]) -> None:
-    """Refused whether or not the same calling has been read before."""
+    """Refused whether or not the same header has been read before."""
     assert parse_operation_untrusted(altered(OPERATION).wire) == OPERATION
     for _ in range(2):
         with pytest.raises(MalformedMessage):
             parse_operation_untrusted(altered(OPERATION, **changes).wire)
 
 
-def test_callings_are_remembered_without_mixing_them_up() -> None:
+def test_headers_are_remembered_without_mixing_them_up() -> None:
     """More different ones than are kept, each read twice."""
     for uid in [*range(1_100), *range(1_100)]:
         one = altered(OPERATION, credentials=Credentials(uid, 2, (uid,)), sequence=uid)
@@ -286,8 +286,8 @@ def test_callings_are_remembered_without_mixing_them_up() -> None:
         assert parsed.sequence == uid
     crowd = altered(OPERATION, credentials=Credentials(1, 2, tuple(range(DEFAULT_LIMITS.groups_max))))
     assert parse_operation_untrusted(crowd.wire).credentials == crowd.credentials
-    assert len(operation._callings) <= operation._CALLINGS_KEPT
-    assert all(len(packed) <= operation._SHORT_CALLING_BYTES for packed in operation._callings)
+    assert len(operation._headers) <= operation._HEADERS_KEPT
+    assert all(len(packed) <= operation._SHORT_HEADER_BYTES for packed in operation._headers)
 
 
 # ---- updates: fixed fields

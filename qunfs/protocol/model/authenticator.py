@@ -4,7 +4,7 @@ Every pair of servers shares a key.  One BLAKE2b over (key, object, history dige
 the first half is the MAC that the server with the lower index issues, the second half the other's.  So the text binds
 issuer, verifier and object, a history cannot be reflected or moved to another object, and a replica that holds the same
 history as the issuer verifies by comparison with what it has computed for itself.  Keys are derived from those that the
-pairs share and the lives that all servers live (:mod:`lives`): only who knows of the same ones takes another's MACs.
+pairs share and from every server's current life (:mod:`lives`), so MACs hold only between servers that agree on these.
 
 The key is a prefix of fixed length, not BLAKE2's key parameter, which would pad it to a block of its own: key and text
 are one block and one compression (docs/decisions/0001).
@@ -62,7 +62,7 @@ class Authenticator:
         self._server = server
         self._pair_keys = pair_keys
         self._lives = b""
-        """Those that all servers live; empty while each lives its first."""
+        """The current life of every server, packed; empty while all are in their first."""
         self._keyed: list[blake2b] = []
         self._tags: Recent[tuple[int, bytes], Tags] = Recent(_TAGS_KEPT)
         self.use(pair_keys)
@@ -74,7 +74,7 @@ class Authenticator:
         self._runs: dict[int, list[tuple[int, int]]] = {}
 
     def use(self, pair_keys: Mapping[int, bytes]) -> None:
-        """Go by these keys from now on: one of the servers may have got another.  There are as many as before."""
+        """Switch to these keys, for instance after a server's key has changed.  Their number must stay the same."""
         if sorted(pair_keys) != list(range(len(pair_keys))) or self._server not in pair_keys:
             raise LocalError("pair keys must cover every server of the cluster")
         if any(len(key) != KEY_BYTES for key in pair_keys.values()):
@@ -83,7 +83,7 @@ class Authenticator:
         self._derive()
 
     def begin_lives(self, numbers: Sequence[int]) -> None:
-        """Servers live these lives: what was issued while this was not known is not valid any more."""
+        """Set the current life of every server.  MACs issued under other lives become invalid."""
         lives = struct.pack(f">{len(numbers)}Q", *numbers) if any(numbers) else b""
         if lives != self._lives:
             self._lives = lives

@@ -1,8 +1,8 @@
 """Proof, classification and set-up of candidates: pure functions that client and server share.
 
-Figure 3: ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup`` (1100-1118), with
-the paper's classification by deduction (section 3.7) replaced by *proof*: a record is proven when some object history
-set of the request shows it in a quorum of histories, or as the base of more histories than can lie.
+Figure 3: ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup`` (1100-1118). The
+paper's classification by deduction (section 3.7) is replaced by *proof*: a record is proven when a quorum of histories
+holds it.  Its version is also proven when it is the base of more histories than can lie.  See docs/protocol.md.
 """
 
 import struct
@@ -31,9 +31,10 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem
 
 OUTLINE: Final = struct.Struct(f">B{SESSION_BYTES}sIHH")
-"""Kind, session, the length of the operation; how many times SHOWN there is for the views, and for the evidence."""
+"""Kind, session, length of the operation, and the numbers of SHOWN entries for the views and for the evidence."""
 SHOWN: Final = struct.Struct(">QQI")
-"""An object, the bitmap of the servers that have one history, the length of that; no servers: a view of nothing."""
+"""An object, the bitmap of the servers that share a history, and its length.  An empty view has no servers."""
+_CLIENT_BYTES: Final = 4
 _blake2b: Final = blake2b
 
 
@@ -69,7 +70,7 @@ class Request:
 
     @property
     def outline(self) -> bytes:
-        """What goes over the network of it before the histories, and with their digests into its timestamp."""
+        """The request's bytes without its histories.  They are sent first, and hashed into its timestamp."""
         if not self._outline:
             self._outline = _outline(self)
         return self._outline
@@ -107,10 +108,10 @@ _UNTOUCHED: Final = Classification(Kind.METHOD, ZERO, None, ZERO_TIMESTAMP)
 
 
 class Setup:
-    """The candidate a request makes.
+    """The candidate that a request makes.
 
-    For each of its objects: the candidate it is conditioned on, and the one at its ``cur``, which it follows: the same
-    for a METHOD, and the barrier of a COPY.
+    For each object, ``conditioned`` has the record that the candidate is conditioned on, and ``follows`` the record at
+    its ``cur``.  They are the same for a METHOD; a COPY follows its barrier.
     """
 
     __slots__ = ("candidate", "conditioned", "follows")
@@ -126,7 +127,8 @@ class Setup:
 class Proof:
     """What some histories prove.
 
-    Of a version: that it is established.  Of a record: that besides nothing is but what it builds on, as of its time.
+    A proven version is established.  A proven record says more: up to its timestamp, nothing is established except its
+    version and that version's ancestors.
     """
 
     __slots__ = ("records", "versions")
@@ -259,7 +261,7 @@ def setup(quorums: QuorumSystem, request: Request) -> Setup:
 
 
 def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
-    """What :func:`setup_classified` makes of a METHOD whose views are all :func:`unanimous`; None when one is not."""
+    """The fast path of :func:`setup_classified`, for a METHOD whose views are all :func:`unanimous`; else None."""
     conditioned: list[Candidate] = []
     objects: list[int] = []
     lt_co: list[LogicalTimestamp] = []
@@ -290,7 +292,7 @@ def setup_unanimous(quorums: QuorumSystem, request: Request) -> Setup | None:
 
 
 def setup_classified(quorums: QuorumSystem, request: Request) -> Setup:
-    """The candidate of any request: every view is classified, with what all of it proves."""
+    """The candidate of any request.  Each view is classified with the proofs from all views and the evidence."""
     for view in request.views:
         _check_view(quorums, view, request.kind)
     proof = proven(quorums, (*request.views, *request.evidence))
@@ -354,7 +356,7 @@ def _digest(request: Request, lt_co: list[bytes]) -> bytes:
     ``lt_co`` are the packed timestamps that each object is conditioned on.  The outline says how many histories and
     objects there are.
     """
-    parts = [request.client.to_bytes(4, "big"), request.outline]
+    parts = [request.client.to_bytes(_CLIENT_BYTES, "big"), request.outline]
     for histories in request.views:
         for history, _ in histories.groups:
             parts.append(history.digest)

@@ -1,7 +1,7 @@
-"""Room on the replicas' disks: how much one has, and what clients therefore do not begin.
+"""Free space on the replicas' disks, and when clients stop adding data.
 
-Nothing that grows is begun while more replicas than can lie are short of room and the others have no quorum.  What has
-begun still goes on, and so does what frees; replicas keep a reserve for that.
+A client starts no update that needs space while more replicas than can lie are short of it and the others form no
+quorum.  Updates that are under way or that free space continue; replicas keep a reserve for them.
 """
 
 from collections.abc import Collection
@@ -16,15 +16,15 @@ class Room(IntEnum):
 
     ENOUGH = 0
     SHORT = 1
-    """Everything for now; clients are told to begin nothing that grows."""
+    """All updates for now, but clients are told to start none that need space."""
     LOW = 2
-    """What does not grow."""
+    """Only updates that need no more space."""
     NONE = 3
     """No update."""
 
 
 class Shortage:
-    """What a client knows of it."""
+    """Which replicas have told a client that they are short of space."""
 
     __slots__ = ("_quorums", "_short")
 
@@ -33,11 +33,11 @@ class Shortage:
         self._short = 0
 
     def told(self, server: int, is_short: bool) -> None:
-        """What a server has last said of itself."""
+        """Note a server's latest report."""
         self._short = self._short & ~(1 << server) | int(is_short) << server
 
     def prevents_growth(self, connected: Collection[int]) -> bool:
-        """Whether nothing that grows is to begin, as far as the servers go that one is connected to."""
+        """Whether to refuse updates that need space, given the servers that are connected."""
         if self._short == 0 or not self._quorums.exceeds_malevolent(self._short):
             return False
         here, quorums = mask_of([*connected]), self._quorums

@@ -38,7 +38,7 @@ class VersionMissing(QunfsError):
 
 
 class NotThoughtOf(QunfsError):
-    """Something went wrong with a request that had waited, and not with what it had waited for."""
+    """An unexpected error in a parked request.  It names that request's sender, so that no other peer is blamed."""
 
     def __init__(self, is_server: bool, principal: int) -> None:
         super().__init__("a request was not thought of")
@@ -61,9 +61,9 @@ class WrongClock(OperationRefused):
 
 
 def ahead_or_behind(seconds: float) -> str:
-    """How far one clock is from others, to be followed by theirs."""
+    """A phrase such as "3 s ahead of" or "3 s behind"."""
     return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'}"
 
 
 class OperationGivenUp(QunfsError):
-    """Whoever waited for an operation does not any more: it may or may not take effect."""
+    """The caller has stopped waiting for an operation, which may or may not take effect."""

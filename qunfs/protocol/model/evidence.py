@@ -1,8 +1,9 @@
-"""What speaks against servers: which lies were seen, how often, when, and whether they prove anything.
+"""Evidence against servers: what was seen, how often, when, and whether it proves a lie.
 
-Most of what looks wrong can be honest.  A crash without sync durability, or pruning, makes a history shorter; a loaded
-machine is late; a server whose answer came by object sync has none.  Evidence is *proof* when, with at most b liars, no
-correct server can have left it; all else is *suspicion*.  Only the order in which servers are asked follows from it.
+Most of what looks wrong can be honest.  Pruning, or a crash without sync durability, shortens a history.  A loaded
+machine is late.  A server that got a version by object sync has no answer for it.  Evidence is *proof* when, with at
+most b liars, no correct server can have caused it; all else is *suspicion*.  It affects only the order in which servers
+are asked.
 """
 
 from collections.abc import Iterable, Sequence
@@ -12,28 +13,28 @@ from typing import Final, NamedTuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 _DETAIL_MAX: Final = 120
-"""Characters kept of what a malformed message had wrong, in which a liar has a say."""
+"""Characters kept of a parse error, whose text a liar can influence."""
 
 
 class Ground(Enum):
     """Why a server is suspected."""
 
     WRONG_ANSWER = "wrong-answer"
-    """It answered otherwise than more servers than can lie, for the same candidate or version: methods are
-    deterministic, and who has not run the method says so."""
+    """Its answer differed from that of more servers than can lie, for the same candidate or version.  Methods are
+    deterministic, and a server that has not run the method says so."""
     BAD_MACS = "bad-macs"
     """Other servers refused its histories for their MACs."""
     COMPLAINTS = "complaints"
     """It refused histories of other servers: the other side of BAD_MACS."""
     FUTURE = "future-times"
-    """It showed a time which no correct clock allows yet, if that of whoever noticed is right."""
+    """It showed a timestamp from the future, judging by the observer's clock."""
     MALFORMED = "malformed"
     """It sent what no correct server sends, over a connection that only its key can open."""
     WRONG_DATA = "wrong-data"
     """It gave a replica other contents of a version, or another answer, than more servers than can lie."""
     DENIED = "denied"
-    """It said that it has accepted what the histories it showed along with that lack.  A correct server can: it
-    remembers the answer to a contender that a repair has since skipped."""
+    """It claimed to have accepted a record that is missing from the histories in the same reply.  A correct server can
+    do this: it remembers the answer to a contender that a repair has since skipped."""
     SILENT = "silent"
     """It was connected, was asked again after a while without a word, and was late again."""
 
@@ -80,7 +81,7 @@ class Evidence:
         self._entries: dict[tuple[int, Ground, int], _Entry] = {}
         """By server, ground and, when two servers disagree, the other one."""
         self._opponents: dict[int, int] = {}
-        """Per server the bitmap of those of which one says that the other's MACs are bad: one of each pair lies."""
+        """For each server, the bitmap of those it has a dispute about MACs with.  One of each pair lies."""
         self._proven = 0
 
     def note(self, server: int, ground: Ground, wall_ns: int, detail: str = "") -> None:
@@ -97,20 +98,20 @@ class Evidence:
             self._opponents[one] = self._opponents.get(one, 0) | 1 << other
 
     def forget(self, server: int) -> None:
-        """Somebody else has a server's keys now, or the same server others: what it did and said counts no more."""
+        """Drop all evidence by and against a server, which has been replaced or given new keys."""
         self.reconcile(server)
         self._entries = {key: entry for key, entry in self._entries.items() if key[0] != server}
         self._proven &= ~(1 << server)
 
     def retract(self, server: int) -> None:
-        """A server has lost what it knew: that others disagreed with it speaks against it, and not against them."""
+        """A server has lost its data: its disputes now count only against it, not against the others."""
         for one, ground, other in list(self._entries):
             if ground in _DISAGREEMENTS and other == server:
                 del self._entries[one, ground, other]
                 self._opponents[one] &= ~(1 << server)
 
     def reconcile(self, server: int) -> None:
-        """A server and others did not know each other's keys: what they held against their MACs counts no more."""
+        """Drop a server's disputes about MACs, which came from keys that did not match."""
         for one, ground, other in list(self._entries):
             if ground in _DISAGREEMENTS and server in (one, other):
                 del self._entries[one, ground, other]
@@ -123,7 +124,7 @@ class Evidence:
         return self._proven >> server & 1 == 1 or self._is_outvoted(server)
 
     def findings(self) -> list[Finding]:
-        """All of it, by server; of two that disagree, one that lies or that more disagree with explains it."""
+        """All findings, by server.  A dispute with a proven liar is left out, unless this server is outvoted too."""
         found: list[Finding] = []
         for server in range(self._quorums.n):
             for ground in Ground:
@@ -161,12 +162,12 @@ class Evidence:
 
 
 def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
-    """Whether what these servers tell against another is proof: some of them could be liars, and agree on a lie."""
+    """Whether more servers accuse this one than can lie.  Fewer could have agreed on a false accusation."""
     return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))
 
 
 def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outvoted: bool = False) -> str:
-    """A finding in words, to follow on the server's number; ``outvoted`` by others, more than can lie."""
+    """The text that follows a server's number.  ``outvoted``: it disagrees with more servers than can lie."""
     who = "one of the two lies, nobody can tell which"
     if outvoted:
         who = "more than can lie, so it lies"

@@ -29,6 +29,9 @@ _START: Final = struct.Struct(f">BBQBI{DIGEST_BYTES}s")
 _CONDITION: Final = struct.Struct(f">QQBI{DIGEST_BYTES}s")
 """An object and the timestamp that it is conditioned on."""
 _COUNT: Final = struct.Struct(">H")
+_COUNT_BYTES: Final = 2
+_ID_BYTES: Final = 8
+_RECORDS_CACHED: Final = 4_096
 _blake2b: Final = blake2b
 
 
@@ -79,9 +82,9 @@ _METHOD: Final = Kind.METHOD
 _COPY_CONTINUES: Final = 4
 """On the wire only: a renewal, a COPY that inherits ``src`` and ``bot`` (one that starts a segment needs neither)."""
 _METHOD_ON_RENEWED: Final = 5
-"""On the wire only: a METHOD on what was renewed, which is current later than the version that it builds on."""
+"""On the wire only: a METHOD on a renewed version, so that ``cur`` is later than ``lt_co``."""
 _COPY_ALONE: Final = 6
-"""On the wire only: a renewal on one object of a version of several."""
+"""On the wire only: a renewal that touches just one of its version's objects."""
 
 
 _METHOD_HEADS: Final = [_HEAD.pack(Kind.METHOD, count) for count in range(256)]
@@ -99,7 +102,7 @@ _SIZES: Final = (
     (_RECORD, _CONDITION.size + LT_BYTES),
     (_RECORD + _CONDITION.size + 2 * LT_BYTES, _CONDITION.size),
 )
-"""By code on the wire: a candidate's bytes in all and per object."""
+"""By code on the wire: a candidate's fixed size, and its size per object."""
 
 
 Segment = tuple["LogicalTimestamp", tuple[int, ...], tuple["LogicalTimestamp", ...]]
@@ -109,10 +112,12 @@ Segment = tuple["LogicalTimestamp", tuple[int, ...], tuple["LogicalTimestamp", .
 class Candidate:
     """The record of one operation (Figure 3, line 104, extended for several objects).
 
-    ``lt_co[i]`` and ``cur[i]`` belong to ``objects[i]``: the version that it is conditioned on, and LT_current.
-    ``src`` is the timestamp that began the segment: the version that the record stands for.  ``whole`` are all objects
-    of that version, which only a renewal on one of them alone does not touch, and ``bot[i]`` is what it builds on
-    there, which is established.  Build them with :func:`method`, :func:`barrier` and :func:`copy`.
+    ``lt_co[i]`` is the version of ``objects[i]`` that it is conditioned on, and ``cur[i]`` is LT_current there. ``src``
+    is the version that the record stands for: the timestamp that began its segment.  ``whole`` lists all objects of
+    that version; it equals ``objects`` unless the record renews just one of them.  ``bot[i]`` is the established
+    version of ``whole[i]`` that ``src`` builds on.
+
+    Build records with :func:`method`, :func:`barrier` and :func:`copy`.
     """
 
     __slots__ = ("bot", "cur", "kind", "lt", "lt_co", "objects", "src", "whole", "wire")
@@ -164,7 +169,7 @@ class Candidate:
         return self.lt_co[self.objects.index(obj)] if self.objects else ZERO_TIMESTAMP
 
     def bottom(self, obj: int) -> LogicalTimestamp:
-        """What its version builds on, on one of the objects of that."""
+        """The version of an object that this record's version builds on."""
         return self.bot[self.whole.index(obj)] if self.whole else ZERO_TIMESTAMP
 
     def current(self, obj: int) -> LogicalTimestamp:
@@ -188,7 +193,7 @@ class Candidate:
 
     @property
     def segment(self) -> Segment:
-        """What it has in common with those that renew it, and with what it renews: a liar can change none of it."""
+        """The fields that all records of one version share.  A forgery that alters any counts as another version."""
         return self.src, self.whole, self.bot
 
     def __eq__(self, other: object) -> bool:
@@ -226,7 +231,7 @@ def method_wire(lt: bytes, objects: tuple[int, ...], lt_co: list[bytes]) -> byte
     """The bytes of a METHOD from timestamps that are packed already."""
     parts = [_METHOD_HEADS[len(objects)], lt]
     for place, obj in enumerate(objects):
-        parts.append(obj.to_bytes(8, "big"))
+        parts.append(obj.to_bytes(_ID_BYTES, "big"))
         parts.append(lt_co[place])
     return b"".join(parts)
 
@@ -272,7 +277,7 @@ class ReplicaHistory:
         self.head: Final = self.latest if self.latest.kind is not _BARRIER else _newest_version(self.records)
         self._digest: bytes | None = None
         if wire is None:
-            parts = [len(self.records).to_bytes(2, "big")]
+            parts = [len(self.records).to_bytes(_COUNT_BYTES, "big")]
             for record in self.records:
                 parts.append(record.wire)
             wire = b"".join(parts)
@@ -305,7 +310,7 @@ class ReplicaHistory:
         return self.head.src == version or self.base.src == version
 
     def floor(self, obj: int) -> LogicalTimestamp:
-        """The newest version of which it says that it is established, whether it has that or not."""
+        """The newest version that this history claims is established, even if it holds no record of it."""
         return max(self.base.src, self.head.bottom(obj))
 
     def __contains__(self, record: Candidate) -> bool:
@@ -337,7 +342,7 @@ def parse_candidate_untrusted(data: bytes, offset: int = 0) -> tuple[Candidate, 
     return _parse_one_untrusted(data[offset:end]), end
 
 
-@lru_cache(maxsize=4_096)
+@lru_cache(maxsize=_RECORDS_CACHED)
 def _parse_one_untrusted(data: bytes) -> Candidate:
     """One candidate from just its bytes; most have been seen in an earlier history."""
     try:
@@ -394,16 +399,16 @@ def _parse_alone_untrusted(lt: LogicalTimestamp, count: int, data: bytes, at: in
     src = unpack_timestamp(data, at)
     _check_renewed(src, lt)
     at += LT_BYTES
-    obj = int.from_bytes(data[at : at + 8], "big")
-    lt_co = unpack_timestamp(data, at + 8)
+    obj = int.from_bytes(data[at : at + _ID_BYTES], "big")
+    lt_co = unpack_timestamp(data, at + _ID_BYTES)
     at += _CONDITION.size
     cur = unpack_timestamp(data, at)
     at += LT_BYTES
     whole: list[int] = []
     bot: list[LogicalTimestamp] = []
     for _ in range(count):
-        whole.append(int.from_bytes(data[at : at + 8], "big"))
-        bot.append(unpack_timestamp(data, at + 8))
+        whole.append(int.from_bytes(data[at : at + _ID_BYTES], "big"))
+        bot.append(unpack_timestamp(data, at + _ID_BYTES))
         at += _CONDITION.size
     if count < 2 or obj not in whole or whole != sorted(set(whole)):
         raise MalformedMessage("renewal on an object that its version does not have")
@@ -420,13 +425,13 @@ def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] =
 
     ``likely`` are sound records that may well be in it: bytes are compared with theirs before they are parsed.
     """
-    if len(data) < _COUNT.size:
+    if len(data) < _COUNT_BYTES:
         raise MalformedMessage("truncated history")
     (count,) = _COUNT.unpack_from(data)
     if not 1 <= count <= DEFAULT_LIMITS.records_per_history_max:
         raise MalformedMessage(f"history of {count} records")
     records: list[Candidate] = []
-    at = _COUNT.size
+    at = _COUNT_BYTES
     for _ in range(count):
         for record in likely:
             if data.startswith(record.wire, at):
@@ -458,7 +463,7 @@ class ObjectHistorySet:
     __slots__ = ("groups", "mask", "obj")
 
     def __init__(self, obj: int, groups: Iterable[tuple[ReplicaHistory, int]], mask: int | None = None) -> None:
-        """``mask`` are all of the groups' servers, where that is known."""
+        """``mask`` is the union of the groups' bitmaps, if the caller already has it."""
         self.obj: Final = obj
         self.groups: Final = tuple(groups)
         if mask is None:

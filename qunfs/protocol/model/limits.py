@@ -17,7 +17,7 @@ class Limits:
     """What is known to be established, what was accepted on it last, and the newest barrier: there is never more."""
 
     records_before_refusal_max: int = 3
-    """Without effect: programs may set it that were written when histories could grow."""
+    """Has no effect.  Kept for programs that set it when histories could still grow."""
 
     argument_bytes_max: int = 64 * 1024
     """The largest arguments are symlink targets (4 KiB) and extended attributes (64 KiB less the framing)."""
@@ -45,7 +45,7 @@ class Limits:
     """Objects listed at once: some 30 KiB, and a few milliseconds in which a replica serves nobody else."""
 
     rolls_per_second: float = 20.0
-    """Such pages that a replica makes for one client: listing takes no more than a small part of its time."""
+    """Pages of the object list that a replica serves one client, so that listing takes little of its time."""
 
     sync_chunk_bytes: int = 256 * 1024
     """State travels in chunks this large, so that a sync holds up no other request for long."""
@@ -66,28 +66,28 @@ class Limits:
     """Duplicate-cache entries kept per client in a home object."""
 
     waiting_requests_max: int = 4096
-    """Requests parked at a replica while object syncs run; more are refused as BUSY, and of one client no more than
-    are left for all others."""
+    """Requests parked at a replica while object syncs run; more are refused as BUSY.  One client may hold no more
+    places than remain free."""
 
     waiting_bytes_max: int = 64 * 1024 * 1024
     """The same for their bytes: a request may be as long as a frame."""
 
     adoptions_per_second: float = 200.0
-    """Adoptions that one client may ask a replica for: each has others asked whether they vouch."""
+    """Adoptions that one client may request of a replica.  Each makes the replica ask others to vouch."""
 
     unused_ids_per_second: float = 1000.0
     """Questions about objects without a history for which one client gets MACs from a replica: some 2 % of its time.  A
     correct one asks for hundreds when it reads a large tree while another replica is down."""
 
     vain_per_second: float = 300.0
-    """Questions of one client that come to nothing: with more it is not served for a while.  Correct ones only ask so
-    many of a replica that has lost its disk, and have the others."""
+    """Fruitless requests that a client may send before it is ignored for a while.  A correct client sends that many
+    only to a replica that has lost its disk, and can then use the others."""
 
     sync_jobs_max: int = 256
-    """Object syncs under way at one replica; for one client no more than are left for all others."""
+    """Object syncs under way at one replica.  One client may hold no more places than remain free."""
 
     staged_bytes_max: int = 16 * 1024 * 1024
-    """What object syncs hold in memory; one that needs more than is left for all others goes on in the store's rows."""
+    """Memory for object syncs.  A sync that needs more than it would leave free spills into the store."""
 
     views_tried_max: int = 128
     """Views enumerated by a client per round: all of C(6,5)=6 and C(11,9)=55, a bounded part of larger ones."""

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.history import Candidate, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.history import DIGEST_BYTES, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import bytes_head, pack
 
@@ -125,7 +125,7 @@ class Adopt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StatusQuery:
-    """How are you?"""
+    """Asks for a replica's counters and settings."""
 
     def pack(self, number: int) -> bytes:
         """The payload."""
@@ -158,7 +158,7 @@ class Sync(NamedTuple):
 
 
 class Roll(NamedTuple):
-    """Which objects do you hold? Those with the next higher ids, no more than so many."""
+    """Asks for the objects that a replica holds with ids above ``after``, up to ``most`` of them."""
 
     after: int
     most: int
@@ -169,7 +169,7 @@ class Roll(NamedTuple):
 
 
 class AskTurns(NamedTuple):
-    """Others are in this client's way on some objects, please have them go by turns; or it takes its own now.
+    """Asks that clients take turns on contended objects; with ``begin``, the sender starts its turn.
 
     There is no reply.
     """
@@ -183,7 +183,7 @@ class AskTurns(NamedTuple):
 
 
 class ClockQuestion(NamedTuple):
-    """Between servers: how late is it?"""
+    """Between servers: asks for the time of the common clock."""
 
     def pack(self, number: int) -> bytes:
         """The payload."""
@@ -191,7 +191,7 @@ class ClockQuestion(NamedTuple):
 
 
 class Begin(NamedTuple):
-    """Between servers: I start, in this life; what do you know of me?  Note it when ``settled``."""
+    """Between servers: a starting server asks what is known of it.  If ``settled``, its life is to be recorded."""
 
     life: int
     start: int
@@ -203,7 +203,7 @@ class Begin(NamedTuple):
 
 
 class Recall(NamedTuple):
-    """Between servers: the histories of some objects, or without any named of those with the next higher ids."""
+    """Between servers: asks for the histories of ``objects``, or if there are none, of the ids above ``after``."""
 
     after: int
     most: int
@@ -222,7 +222,7 @@ class Shown(NamedTuple):
 
 
 class Followed(NamedTuple):
-    """What the method that the query's answer named has answered on the object that it named."""
+    """The result of a follow-up query, such as the attributes of the child that a LOOKUP found."""
 
     obj: int
     history: Shown
@@ -303,9 +303,10 @@ class Culled(NamedTuple):
 
 
 _UPDATE_REPLY: Final = Type.UPDATE_REPLY
-_UPDATE_REPLIES: Final = [[bytes((0x95, status, code)) for code in Code] for status in Status]
-"""How msgpack begins an array of five fields, the first two of them a status and a code."""
 _ARRAYS: Final = [bytes((0x90 + length,)) for length in range(16)]
+"""msgpack's header of a short array, by length."""
+_UPDATE_REPLIES: Final = [[_ARRAYS[5] + bytes((status, code)) for code in Code] for status in Status]
+"""How msgpack begins an array of five fields, the first two of them a status and a code."""
 _PAIR: Final = _ARRAYS[2]
 _UNCHANGED: Final = _PAIR + b"\xc0"
 _FALSE: Final = b"\xc2"
@@ -380,7 +381,7 @@ class SyncReply(NamedTuple):
 def rows_digest(rows: tuple[tuple[bytes, bytes | None], ...], more: bool) -> bytes:
     """What hosts that do not send the rows send instead."""
     packed: bytes = msgpack.packb((rows, more))
-    return blake2b(packed, digest_size=32).digest()
+    return blake2b(packed, digest_size=DIGEST_BYTES).digest()
 
 
 class Listed(NamedTuple):
@@ -415,7 +416,10 @@ class ClockReply(NamedTuple):
 
 
 class BeginReply(NamedTuple):
-    """The lives and starts of all servers that one knows of; ``is_older``: it has data from before they were noted."""
+    """The life and start of each server, as the sender knows them.
+
+    ``is_older``: the sender has data from before lives were recorded.
+    """
 
     is_older: bool
     lives: tuple[tuple[int, int], ...]
@@ -426,7 +430,10 @@ class BeginReply(NamedTuple):
 
 
 class RecallReply(NamedTuple):
-    """Histories by object, ascending; no bytes where a server does without an object.  Not ``known``: without all."""
+    """Histories by ascending object id; empty for an object that the server cannot serve.
+
+    ``known`` is false if it can serve none.
+    """
 
     known: bool
     histories: tuple[tuple[int, bytes], ...] = ()
@@ -438,12 +445,12 @@ class RecallReply(NamedTuple):
 
 
 class LivesReply(NamedTuple):
-    """The life of each server: clients are told without asking, before anything that a server says later."""
+    """The life of each server.  Sent to clients unasked, ahead of any later reply."""
 
     numbers: tuple[int, ...]
-    """To servers those that the teller has heard of."""
+    """In a message to a server: the lives that the sender has heard of."""
     is_short: bool = False
-    """Whether the disk of who tells a client is short of room."""
+    """In a message to a client: whether the sender is short of disk space."""
 
     def pack(self, number: int = 0) -> bytes:
         """The payload."""

@@ -117,10 +117,10 @@ NO_ARGUMENT: Final = b"\xc0"
 VOID: Final = "void"
 """An update of one object that changes nothing.
 
-Issued with the number of another one it takes that one's place, unless that has taken effect.
+Sent with the sequence number of another update, it cancels that update unless it has already taken effect.
 """
 VOID_ANSWER: Final = b"\xc1void"
-"""No msgpack, and so no other method's answer."""
+"""Invalid msgpack, so it cannot be the answer of any other method."""
 
 
 def _void(_views: Mapping[int, ObjectView], _context: Context) -> bytes:
@@ -219,10 +219,10 @@ class Operation:
         """The bytes that go over the network and into the timestamp of an update."""
         if not self._wire:
             uid, gid, groups = self.credentials
-            calling = pack((self.types, self.method, self.version, uid, gid, groups))
+            header = pack((self.types, self.method, self.version, uid, gid, groups))
             count = len(self.objects)
-            once = _ONCE.pack(self.client_time, self.home, self.session, self.sequence, len(calling), count)
-            self._wire = b"".join((once, calling, _IDS[count].pack(*self.objects), self.argument))
+            fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), count)
+            self._wire = b"".join((fixed, header, _IDS[count].pack(*self.objects), self.argument))
         return self._wire
 
     def __eq__(self, other: object) -> bool:
@@ -232,7 +232,7 @@ class Operation:
         return hash(self.wire)
 
 
-class _Calling:
+class _CallHeader:
     """What many operations have in common: what is called on which types, and for whom."""
 
     __slots__ = ("credentials", "method", "types", "version")
@@ -244,25 +244,27 @@ class _Calling:
         self.credentials: Final = credentials
 
 
-_ONCE: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
-"""Client time, home, session, sequence; the length of the calling and the number of objects.  Behind it lie the calling
+_FIXED: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
+"""Client time, home, session, sequence; the length of the header and the number of objects.  Behind it lie the header
 in msgpack, the objects' ids and the argument."""
-_ONCE_BYTES: Final = _ONCE.size
+_FIXED_BYTES: Final = _FIXED.size
 _SHAPE: Final = (tuple, str, int, int, int, tuple)
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _ARGUMENT_MAX: Final = DEFAULT_LIMITS.argument_bytes_max
 _GROUPS_MAX: Final = DEFAULT_LIMITS.groups_max
+_TYPE_NAME_MAX: Final = 32
+_METHOD_NAME_MAX: Final = 64
 _ID_END: Final = 1 << 32
 _TIME_END: Final = 1 << 63
 _ID_BYTES: Final = 8
 _IDS: Final = [struct.Struct(f">{count}Q") for count in range(_OBJECTS_MAX + 1)]
-"""By how many they are."""
-_CALLINGS_KEPT: Final = 1_024
-_SHORT_CALLING_BYTES: Final = 512
+"""The layout of the object ids, by their number."""
+_HEADERS_KEPT: Final = 1_024
+_SHORT_HEADER_BYTES: Final = 512
 """Longer ones, with hundreds of groups, are rare and not remembered: anybody can send them."""
 _unpack: Final = msgpack.unpackb
-_callings: Final[dict[bytes, _Calling]] = {}
-"""One decode per distinct calling: a client asks for few different ones, again and again."""
+_headers: Final[dict[bytes, _CallHeader]] = {}
+"""One decode per distinct header: a client asks for few different ones, again and again."""
 
 
 def parse_operation_untrusted(data: bytes) -> Operation:
@@ -278,15 +280,15 @@ def parse_operation_untrusted(data: bytes) -> Operation:
     count: int
     objects: tuple[int, ...]
     try:
-        client_time, home, session, sequence, length, count = _ONCE.unpack_from(data)
-        at = _ONCE_BYTES + length
+        client_time, home, session, sequence, length, count = _FIXED.unpack_from(data)
+        at = _FIXED_BYTES + length
         objects = _IDS[count].unpack_from(data, at)
     except (struct.error, IndexError) as error:
         raise MalformedMessage("operation cut short, or on too many objects") from error
-    packed = data[_ONCE_BYTES:at]
-    calling = _callings.get(packed)
-    if calling is None:
-        calling = _calling_untrusted(packed)
+    packed = data[_FIXED_BYTES:at]
+    header = _headers.get(packed)
+    if header is None:
+        header = _header_untrusted(packed)
     below = 0
     for obj in objects:
         if obj <= below:
@@ -295,7 +297,7 @@ def parse_operation_untrusted(data: bytes) -> Operation:
     argument = data[at + _ID_BYTES * count :]
     sound = (
         count > 0
-        and len(calling.types) == count
+        and len(header.types) == count
         and len(argument) <= _ARGUMENT_MAX
         and client_time < _TIME_END
         and (home == 0 or home in objects)
@@ -304,11 +306,11 @@ def parse_operation_untrusted(data: bytes) -> Operation:
         raise MalformedMessage("operation out of bounds")
     return Operation(
         objects,
-        calling.types,
-        calling.method,
-        calling.version,
+        header.types,
+        header.method,
+        header.version,
         argument,
-        calling.credentials,
+        header.credentials,
         client_time,
         home,
         session,
@@ -317,7 +319,7 @@ def parse_operation_untrusted(data: bytes) -> Operation:
     )
 
 
-def _calling_untrusted(packed: bytes) -> _Calling:
+def _header_untrusted(packed: bytes) -> _CallHeader:
     try:
         fields = _unpack(packed, use_list=False)
     except Exception as error:  # msgpack raises half a dozen unrelated types on bad input
@@ -329,8 +331,8 @@ def _calling_untrusted(packed: bytes) -> _Calling:
     types, name, version, uid, gid, groups = fields
     sound = (
         len(types) <= _OBJECTS_MAX
-        and all(type(kind) is str and len(kind) <= 32 for kind in types)
-        and 0 < len(name) <= 64
+        and all(type(kind) is str and len(kind) <= _TYPE_NAME_MAX for kind in types)
+        and 0 < len(name) <= _METHOD_NAME_MAX
         and 0 <= version < _ID_END
         and 0 <= uid < _ID_END
         and 0 <= gid < _ID_END
@@ -338,12 +340,12 @@ def _calling_untrusted(packed: bytes) -> _Calling:
     )
     if not sound:
         raise MalformedMessage("operation's calling out of bounds")
-    calling = _Calling(types, name, version, Credentials(uid, gid, groups))
-    if len(packed) <= _SHORT_CALLING_BYTES:
-        if len(_callings) >= _CALLINGS_KEPT:
-            _callings.clear()
-        _callings[packed] = calling
-    return calling
+    header = _CallHeader(types, name, version, Credentials(uid, gid, groups))
+    if len(packed) <= _SHORT_HEADER_BYTES:
+        if len(_headers) >= _HEADERS_KEPT:
+            _headers.clear()
+        _headers[packed] = header
+    return header
 
 
 def _sound_groups(groups: tuple[Any, ...]) -> bool:

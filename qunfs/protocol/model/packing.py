@@ -1,7 +1,7 @@
-"""The one msgpack packer of a process, and how bytes begin in what it makes.
+"""One shared msgpack packer, and helpers for packing by hand.
 
-``msgpack.packb`` makes a new packer, with a buffer of a megabyte, for every value; this one is used again and again.
-It takes the same values and gives the same bytes.
+``msgpack.packb`` allocates a new packer, with a buffer of a megabyte, for every value.  ``pack`` reuses one, takes the
+same values and gives the same bytes.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ import msgpack
 pack: Final[Callable[[object], bytes]] = msgpack.Packer().pack
 _SHORT: Final = [bytes((0xC4, length)) for length in range(256)]
 new_tuple: Final = tuple.__new__
-"""Makes a named tuple of its fields without the interpreted function that its class has for that."""
+"""Builds a named tuple without calling its constructor, which is interpreted Python."""
 
 
 def bytes_head(length: int) -> bytes:

@@ -68,6 +68,9 @@ from qunfs.protocol.model.packing import new_tuple
 _unpack: Final = msgpack.unpackb
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _EVIDENCE_MAX: Final = DEFAULT_LIMITS.evidence_sets_max
+_CULLED_MAX: Final = 4_096
+"""More than a request can show: one history per server for each view and each set of evidence."""
+_HISTORIES_CACHED: Final = 4_096
 _OBJECT_END: Final = 1 << 64
 _CLOCK_END: Final = 1 << 63
 _BODY: Final = BODY_HEADER.size
@@ -82,7 +85,7 @@ _TYPES: Final = {int(t): t for t in Type}
 _CODES: Final = tuple(Code)
 _STATUSES: Final = tuple(Status)
 
-_parse_history_untrusted = lru_cache(maxsize=4_096)(parse_history_untrusted)
+_parse_history_untrusted = lru_cache(maxsize=_HISTORIES_CACHED)(parse_history_untrusted)
 """One decode per distinct history, none of which is long: the same bytes come from every server and come back in the
 next view."""
 
@@ -107,7 +110,7 @@ def _timestamp_untrusted(value: object) -> LogicalTimestamp:
 
 
 def _object_untrusted(value: object) -> int:
-    if type(value) is not int or not 0 < value < 1 << 64:
+    if type(value) is not int or not 0 < value < _OBJECT_END:
         raise MalformedMessage("not an object id")
     return value
 
@@ -347,7 +350,7 @@ def parse_reply_untrusted(
 
 
 def number_untrusted(payload: bytes) -> int:
-    """The request number of a reply, of which nothing else is looked at: spelled out since it is read of every one."""
+    """The request number of a reply, without parsing the rest.  Unpacked by hand, since every reply needs it."""
     if len(payload) < HEADER.size:
         raise MalformedMessage("unknown message")
     return payload[1] << 24 | payload[2] << 16 | payload[3] << 8 | payload[4]
@@ -508,7 +511,8 @@ def _update_reply_untrusted(
         raise MalformedMessage("unknown status")
     named: tuple[Culled, ...] = ()
     if culled:
-        named = tuple([Culled(*_fields_untrusted(one, int, int, bool)) for one in _list_untrusted(culled, 4096)])
+        listed = _list_untrusted(culled, _CULLED_MAX)
+        named = tuple([Culled(*_fields_untrusted(one, int, int, bool)) for one in listed])
     histories = _histories_untrusted(shown, objects, expected)
     return new_tuple(UpdateReply, (_STATUSES[status], _code_untrusted(code), answer, histories, named))
 

@@ -31,7 +31,7 @@ def servers_of(mask: int) -> list[int]:
 
 
 def completing(suffices: Callable[[int], bool], servers: Iterable[int]) -> int | None:
-    """The first of some servers that makes a set which suffices with those before it, None when there is none."""
+    """Add servers one by one, and return the one with which the set first suffices; None if it never does."""
     reached = 0
     for server in servers:
         reached |= 1 << server
@@ -93,9 +93,10 @@ class QuorumSystem(metaclass=ABCMeta):
 
     @abstractmethod
     def to_ask(self, held: int, order: Sequence[int], count: int) -> Sequence[int]:
-        """So many of the given servers, the first ones that will do, to be asked besides those held.
+        """Choose ``count`` servers to ask besides those in ``held``, preferring the first in ``order``.
 
-        Where q servers need not be a quorum, they are such, and as many more, as make one with those held if any do.
+        In a system where not every q servers are a quorum, the choice completes a quorum with ``held`` if possible,
+        even if that takes more than ``count``.
         """
 
     @abstractmethod
@@ -103,7 +104,7 @@ class QuorumSystem(metaclass=ABCMeta):
         """How many more servers it takes at least to make a quorum of the set."""
 
     def helping(self, mask: int) -> list[int]:
-        """The servers any one of which makes a set lack one less."""
+        """The servers that would each bring the set one step closer to a quorum."""
         lacking = self.lacking(mask)
         return [s for s in range(self.n) if not mask >> s & 1 and self.lacking(mask | 1 << s) < lacking]
 

@@ -1,4 +1,4 @@
-"""What has been worked out lately, by key, in plain dictionaries: an ordered one costs several times as much."""
+"""A bounded cache made of two plain dictionaries; an OrderedDict costs several times as much."""
 
 from typing import Generic, TypeVar
 

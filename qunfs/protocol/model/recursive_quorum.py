@@ -102,9 +102,10 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return mask >> self.n == 0 and self.outer.is_view(groups)
 
     def views_within(self, order: Sequence[int], limit: int) -> Iterator[int]:
-        """Views by in how many groups they are not of the first servers: soon there is one without any given server.
+        """Views that deviate from the preferred servers in no group, then in one, and so on.
 
-        A group comes as early in the order as its servers make a quorum of it.
+        This soon yields a view without any given server.  Groups are ranked by how early in ``order`` their servers
+        make a quorum.
         """
         groups, within = self._in_order(order, limit)
         chosen = [
@@ -158,7 +159,7 @@ class RecursiveThresholdQuorums(QuorumSystem):
         return missing + others[: max(0, count - len(missing))]
 
     def _apart(self, held: int, server: int) -> int:
-        """Of the groups within groups around a server, how many have none of the servers held."""
+        """How many of the nested groups that contain a server have no server in ``held``."""
         for _, first, everyone, group in self._parts:
             if first <= server < first + group.n:
                 part = held >> first & everyone
@@ -203,7 +204,7 @@ def _least(sizes: Sequence[int], count: int) -> int:
 
 
 def _choices(options: Sequence[Sequence[int]], others: int) -> Iterator[int]:
-    """The unions of one set out of each sequence, of which so many are not the first of their sequence."""
+    """All unions of one set from each sequence, where exactly ``others`` sets are not the first of theirs."""
     if not options:
         if others == 0:
             yield 0
