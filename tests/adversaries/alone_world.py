@@ -16,13 +16,14 @@ from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet, R
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import pack_update, pack_update_body
 from qunfs.protocol.model.operation import Call, Credentials, Operation
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.clock import Clock
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.records import view_of
 
 LATENCY_S: Final = 0.0005
 RIGHTS: Final = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))
@@ -170,7 +171,7 @@ class World:
 
     def view(self, obj: int, servers: Sequence[int]) -> ObjectHistorySet:
         """The histories of some servers as they are now."""
-        return ObjectHistorySet.of(obj, {s: self.history(s, obj) for s in servers}, mask_of(sorted(servers)))
+        return view_of(obj, {s: self.history(s, obj) for s in servers})
 
     # ---- the correct client
 

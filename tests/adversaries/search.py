@@ -23,6 +23,7 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import _is_current
+from tests.support.records import view_of
 
 SIZES: Final = ((1, 1), (1, 2), (1, 3), (2, 2), (0, 2), (2, 3))
 """Malevolent and faulty servers."""
@@ -275,7 +276,7 @@ class Adversary:
                 server, (history, *_) = self.chance.choice(list(self.world.shown[obj, latest].items()))
             view.pop(0 if server else 1)
             view[server] = history
-        return ObjectHistorySet.of(obj, view, mask_of(sorted(view)))
+        return view_of(obj, view)
 
     def _evidence(self, record: Candidate) -> ObjectHistorySet:
         """All that speaks for a record, or for its version."""
@@ -283,7 +284,7 @@ class Adversary:
         places = [(obj, each) for each in [record, *same] for obj in each.objects]
         obj, best = max(places, key=lambda place: len(self.world.holders.get(place, ())))
         had = self.world.holders.get((obj, best), {}) | dict.fromkeys(self.world.liars, ReplicaHistory((best,)))
-        return ObjectHistorySet.of(obj, had, mask_of(sorted(had)))
+        return view_of(obj, had)
 
     def _method(self) -> Request | None:
         views, evidence = [], []
@@ -344,7 +345,7 @@ class Adversary:
         view |= dict.fromkeys(self.world.liars, lie)
         if self.chance.random() < 0.1:
             view |= dict.fromkeys(self.chance.sample(sorted(view), 2), ZERO_HISTORY)
-        return ObjectHistorySet.of(obj, view, mask_of(sorted(view)))
+        return view_of(obj, view)
 
 
 def search(

@@ -10,13 +10,14 @@ from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, Obje
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.model.quorum import mask_of, threshold
+from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.interface import MemoryRows
 from tests.protocol.scripted import RIGHTS, Scripted
 from tests.simulation.objects import SIMULATED, entries, pack, unpack
 from tests.simulation.oracles import Oracles
 from tests.simulation.watched import WatchedStore
+from tests.support.records import view_of
 
 
 class Stage(Scripted):
@@ -48,7 +49,7 @@ class Stage(Scripted):
     def of(self, obj: int, histories: Mapping[int, ReplicaHistory], lie: ReplicaHistory | None) -> ObjectHistorySet:
         """Histories that servers had at some time, with ``lie`` for that of the liar."""
         shown = dict(histories) if lie is None else {**histories, self.liar: lie}
-        return ObjectHistorySet.of(obj, shown, mask_of(sorted(shown)))
+        return view_of(obj, shown)
 
     def ask(
         self,

@@ -1,8 +1,9 @@
 """Bases that are proven at a later time than what was built beside them."""
 
-from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.history import ZERO, Candidate, Kind
 from tests.adversaries.stage import Stage
 from tests.protocol.scripted import A
+from tests.support.records import history_of
 
 BENIGN = range(5)
 
@@ -15,10 +16,10 @@ def _renewed_base() -> tuple[Stage, Candidate, Candidate, Candidate]:
     """
     stage = Stage([A])
     c = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, BENIGN)]), [0, 1, 2, 3])
-    u = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, [0, 1, 2, 3], ReplicaHistory((ZERO, c)))]), [0, 1])
+    u = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, [0, 1, 2, 3], history_of(ZERO, c))]), [0, 1])
     b1 = stage.take(stage.ask(Kind.BARRIER, [stage.shown(A, BENIGN)]), BENIGN)
-    renew_c = stage.ask(Kind.COPY, [stage.shown(A, [1, 2, 3, 4], ReplicaHistory((ZERO, b1)))], client=2)
-    renew_u = stage.ask(Kind.COPY, [stage.shown(A, [0, 1, 2, 3], ReplicaHistory((c, u, b1)))], client=1)
+    renew_c = stage.ask(Kind.COPY, [stage.shown(A, [1, 2, 3, 4], history_of(ZERO, b1))], client=2)
+    renew_u = stage.ask(Kind.COPY, [stage.shown(A, [0, 1, 2, 3], history_of(c, u, b1))], client=1)
     c1 = stage.take(renew_c, [4])
     u1 = stage.take(renew_u, [0, 1, 2, 3])
     assert (c1.src, u1.src) == (c.lt, u.lt)
@@ -34,7 +35,7 @@ def test_a_renewal_of_what_was_built_on_does_not_supersede_what_is_established()
     """With the liar's word the renewed c is proven, at a time later than that at which u began: a COPY of it forks."""
     stage, _, c1, u2 = _renewed_base()
     b3 = stage.take(stage.ask(Kind.BARRIER, [stage.shown(A, BENIGN)]), BENIGN)
-    lie = ReplicaHistory((c1, u2, b3))
+    lie = history_of(c1, u2, b3)
     stage.take(stage.ask(Kind.COPY, [stage.shown(A, [1, 2, 3, 4], lie)]), BENIGN)
     assert stage.oracles.entries(A) == (b"x1", b"x2")
 
@@ -42,7 +43,7 @@ def test_a_renewal_of_what_was_built_on_does_not_supersede_what_is_established()
 def test_a_renewal_of_what_was_built_on_is_no_answer() -> None:
     """The same proof has a correct client read c, though u is established: u was renewed before c was."""
     stage, _, c1, _ = _renewed_base()
-    answer = stage.read(A, {0, 1, 2, 3, 4}, ReplicaHistory((c1,)))
+    answer = stage.read(A, {0, 1, 2, 3, 4}, history_of(c1))
     assert answer in (None, (b"x1", b"x2"))
 
 
@@ -54,18 +55,18 @@ def test_no_method_builds_on_a_renewal_that_is_a_base_and_that_no_quorum_accepte
     """
     stage = Stage([A], t=2)
     c = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, range(7))]), range(6))
-    u = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, range(6), ReplicaHistory((ZERO, c)))]), [0, 1, 2])
+    u = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, range(6), history_of(ZERO, c))]), [0, 1, 2])
     b1 = stage.take(stage.ask(Kind.BARRIER, [stage.shown(A, range(1, 8))]), range(8))
-    without_u = stage.shown(A, range(2, 8), ReplicaHistory((ZERO, b1)))
-    with_u = stage.shown(A, range(6), ReplicaHistory((c, u, b1)))
+    without_u = stage.shown(A, range(2, 8), history_of(ZERO, b1))
+    with_u = stage.shown(A, range(6), history_of(c, u, b1))
     c1 = stage.take(stage.ask(Kind.COPY, [without_u], client=2), [6])
-    old = stage.shown(A, range(2, 8), ReplicaHistory((ZERO, b1)))
+    old = stage.shown(A, range(2, 8), history_of(ZERO, b1))
     u1 = stage.take(stage.ask(Kind.COPY, [with_u], client=1), range(6))
     assert (c1.src, u1.src) == (c.lt, u.lt)
     assert u.lt < u1.lt < c1.lt
     b2 = stage.take(stage.ask(Kind.BARRIER, [stage.shown(A, range(1, 8))]), range(2, 8))
-    u2 = stage.take(stage.ask(Kind.COPY, [stage.shown(A, range(2, 8), ReplicaHistory((ZERO, b2)))]), [6])
+    u2 = stage.take(stage.ask(Kind.COPY, [stage.shown(A, range(2, 8), history_of(ZERO, b2))]), [6])
     assert u2.src == u.lt
-    proof = stage.shown(A, [6], ReplicaHistory((c1, u2)))
+    proof = stage.shown(A, [6], history_of(c1, u2))
     stage.send(stage.ask(Kind.METHOD, [old], evidence=[proof]), [0, 1])
     assert stage.oracles.entries(A) == (b"x1", b"x2")

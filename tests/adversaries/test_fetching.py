@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, method
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind
 from qunfs.protocol.model.messages import Adopt, Status, SyncReply, Type
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.model.quorum import threshold
@@ -22,6 +22,7 @@ from tests.protocol.contention import RIVAL
 from tests.protocol.scripted import A
 from tests.simulation.objects import SIMULATED, pack
 from tests.store.disks import disk, fill
+from tests.support.records import method_at
 
 Answers = list[tuple[float, bytes]]
 ROWS = 5000
@@ -33,7 +34,7 @@ OTHERS = range(5)
 
 def _make(world: World, servers: Sequence[int], state: Mapping[bytes, bytes] = LARGE) -> None:
     """Some servers have made the object together."""
-    record = method(LogicalTimestamp(1, 0, RIVAL, bytes(32)), (A,), (ZERO.lt,))
+    record = method_at(1, A, client=RIVAL)
     for server in servers:
         accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [state], b"done")
         world.stores[server].commit()

@@ -23,10 +23,8 @@ from qunfs.protocol.model.history import (
     ZERO_TIMESTAMP,
     Candidate,
     Kind,
-    LogicalTimestamp,
     ObjectHistorySet,
     ReplicaHistory,
-    method,
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
@@ -54,6 +52,7 @@ from tests.adversaries.alone_world import World, bound
 from tests.adversaries.forgetting import Forgetting, announces, without
 from tests.protocol.contention import RIVAL
 from tests.protocol.scripted import CREDENTIALS, A, Scripted
+from tests.support.records import method_at
 
 METHOD = Kind.METHOD
 
@@ -117,7 +116,7 @@ def test_a_liar_does_not_take_all_the_room_for_what_is_fetched() -> None:
 
 def _make(world: World, obj: int, servers: Sequence[int]) -> None:
     """Some servers have made a new object together."""
-    record = method(LogicalTimestamp(1, 0, RIVAL, obj.to_bytes(32, "big")), (obj,), (ZERO.lt,))
+    record = method_at(1, obj, client=RIVAL, digest=obj.to_bytes(32, "big"))
     for server in servers:
         accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [{b"k": b"v"}], b"done")
 
@@ -140,7 +139,7 @@ def test_no_more_versions_are_kept_once_nobody_fetches_any() -> None:
 
 
 def _changed(store: VersionStore, before: Candidate, changes: Redo) -> Candidate:
-    record = method(LogicalTimestamp(before.lt.time + 1, 0, 1, bytes(32)), (A,), (before.lt,))
+    record = method_at(before.lt.time + 1, A, on=before)
     accept(store, [store.history(A)], record, (before,), [changes], b"done")
     store.commit()
     return record
@@ -281,7 +280,7 @@ def test_who_sends_what_a_client_s_request_waits_for_is_not_shunned_for_that(tmp
     which sends the same again.  After two of these it reaches no quorum, and neither do the others, which do the same.
     """
     made = cluster.create(tmp_path / "c", b=0, t=1, clients=1, addresses=[("127.0.0.1", 9 + i) for i in range(4)])
-    record = method(LogicalTimestamp(1, 0, 1, bytes(32)), (A,), (ZERO.lt,))
+    record = method_at(1, A)
     others = VersionStore(MemoryRows(), {})
     accept(others, [ZERO_HISTORY], record, (ZERO,), [{b"k": b"v"}], b"done")
     history = others.history(A)

@@ -19,7 +19,7 @@ from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, Listed, LivesReply, Recall, RecallReply, Reply, RollReply, Status, Type
 from qunfs.protocol.model.operation import Answer, Call
@@ -34,6 +34,7 @@ from tests.adversaries.forgetting import Forgetting, announces, heard_by_one, wi
 from tests.adversaries.test_lives_mends import _carry, _greet, _read
 from tests.protocol.scripted import CREDENTIALS, A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.records import history_of, timestamp
 
 METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
 
@@ -190,7 +191,7 @@ def test_a_file_is_there_while_its_removal_is_half_done() -> None:
     which is more than can lie, but only one says that anything is left of it: a dump does without it.
     """
     file = (1 << 61) + 5
-    before, after = [LogicalTimestamp(time, 0, 1, bytes(32)) for time in (1, 2)]
+    before, after = [timestamp(time) for time in (1, 2)]
     lists = [(Listed(file, after, False),)] * 3 + [(Listed(file, before, True),), None, ()]
     there: list[int] = []
 
@@ -273,8 +274,8 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
         return True
 
     learning, page, now = Learning(quorums, store, fetch, 0, (), 0), 8, 0.0
-    lt = LogicalTimestamp(1, 0, 1, bytes(32))
-    everything = [(obj, ReplicaHistory((ZERO, method(lt, (obj,), (ZERO.lt,)))).wire) for obj in range(1, 5 * page)]
+    lt = timestamp(1)
+    everything = [(obj, history_of(ZERO, method(lt, (obj,), (ZERO.lt,))).wire) for obj in range(1, 5 * page)]
     while learning.learnt_to != WHOLE:
         learning.go_on(mask_of(range(11)), now)
         asked, learning.outgoing = learning.outgoing, []

@@ -16,16 +16,7 @@ from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import NoRoom
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Candidate,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    ReplicaHistory,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     Adopt,
@@ -41,7 +32,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.admission import Squash
 from qunfs.protocol.replica.state_machine import Origin, Send
@@ -50,6 +41,7 @@ from tests.adversaries.forgetting import Forgetting
 from tests.protocol.contention import RIVAL
 from tests.protocol.scripted import CREDENTIALS, ISOLATED, RIGHTS, A, Scripted, altered
 from tests.simulation.objects import LEDGER, pack
+from tests.support.records import history_of, method_at, timestamp, view_of
 
 METHOD = Kind.METHOD
 FILES = range(60, 1860, 6)
@@ -178,7 +170,7 @@ class Adopting(World):
 
     def made(self, obj: int, after: Candidate = ZERO) -> Candidate:
         """Servers 0 to 4 have made another version of an object."""
-        lt = LogicalTimestamp(after.lt.time + 1, 0, RIVAL, obj.to_bytes(32, "big"))
+        lt = timestamp(after.lt.time + 1, client=RIVAL, digest=obj.to_bytes(32, "big"))
         record = method(lt, (obj,), (after.lt,))
         for server in range(5):
             store = self.stores[server]
@@ -227,7 +219,7 @@ def test_nobody_is_put_off_because_a_liar_has_filled_the_memory_for_answers() ->
     5 takes it that nobody has that either, and refuses this client for seconds.
     """
     world = Adopting(threshold(1, 2), [8], silent=[7])
-    made_up = [method(LogicalTimestamp(1, 0, RIVAL, bytes(32)), (obj,), (ZERO.lt,)) for obj in range(1000, 1008)]
+    made_up = [method_at(1, obj, client=RIVAL) for obj in range(1000, 1008)]
     sizes = [2 << 20] * 7 + [(2 << 20) - 1]
 
     def says(_server: int, _origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
@@ -300,7 +292,7 @@ def test_a_liar_does_not_fill_the_memory_of_who_fetches_versions() -> None:
         [(0.0, SyncReply(True, b"", rows, True).pack(number_untrusted(payload)))] if payload[0] == Type.SYNC else []
     )
     for obj in range(1000, 1006):
-        record = method(LogicalTimestamp(1, 0, RIVAL, obj.to_bytes(32, "big")), (obj,), (ZERO.lt,))
+        record = method_at(1, obj, client=RIVAL, digest=obj.to_bytes(32, "big"))
         for server in {*range(9)} - {5}:
             accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [{}], b"done")
         request = world.request(METHOD, [world.view(obj, (0, 1, 2, 3, 4, 6, 7))])
@@ -342,9 +334,9 @@ def test_nobody_fills_the_room_that_is_left_with_what_one_liar_has() -> None:
         replica.room = Room.LOW
     statuses = []
     for obj in files:
-        made_up = ReplicaHistory((ZERO, method(LogicalTimestamp(5, 0, 3, bytes(32)), (obj,), (ZERO.lt,))))
+        made_up = history_of(ZERO, method_at(5, obj, client=3))
         histories = {**dict.fromkeys(range(4), ZERO_HISTORY), 5: made_up}
-        view = ObjectHistorySet.of(obj, histories, mask_of([*histories]))
+        view = view_of(obj, histories)
         statuses += world.send(Request(Kind.BARRIER, 1, bytes(16), None, (view,)), [0])
     assert statuses == [Status.ACCEPTED] * 10 + [Status.BUSY] * 4
 

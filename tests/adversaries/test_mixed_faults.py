@@ -15,15 +15,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Candidate,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     Adopt,
@@ -54,6 +46,7 @@ from tests.adversaries.forgetting import Forgetting, without
 from tests.protocol.contention import FOUGHT_FOR, RIVAL, Site
 from tests.protocol.scripted import CREDENTIALS, ISOLATED, RIGHTS, A, Scripted, altered
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.records import method_at, timestamp
 
 METHOD = Kind.METHOD
 
@@ -389,7 +382,7 @@ def test_who_prolongs_the_turns_of_others_does_not_use_them_up() -> None:
 def _made(world: World, objects: tuple[int, ...], servers: range) -> Candidate:
     """Some servers have made new objects together."""
     count = len(objects)
-    lt = LogicalTimestamp(1, 0, RIVAL, objects[0].to_bytes(32, "big"))
+    lt = timestamp(1, client=RIVAL, digest=objects[0].to_bytes(32, "big"))
     record = method(lt, objects, (ZERO.lt,) * count)
     for server in servers:
         store = world.stores[server]
@@ -445,7 +438,7 @@ def test_one_question_does_not_take_all_the_time_of_a_server() -> None:
     for obj in objects:
         before = ZERO
         for time in range(1, 34):
-            record = method(LogicalTimestamp(time, 0, 1, bytes(32)), (obj,), (before.lt,))
+            record = method_at(time, obj, on=before)
             accept(store, [store.history(obj)], record, (before,), [{b"x": b"%d" % time}], b"done")
             before = record
         oldest += store.kept(obj)[-2].pack()
@@ -478,7 +471,7 @@ def test_a_liar_does_not_fill_the_memory_of_who_asks_it() -> None:
     are kept: 70 MB for each request, where all that is fetched may take 16.
     """
     world, most = World(threshold(1, 2), [8], silent=[7]), 0
-    record = method(LogicalTimestamp(1, 0, RIVAL, bytes(32)), (A,), (ZERO.lt,))
+    record = method_at(1, A, client=RIVAL)
     answers = iter(range(1_000))
 
     def says(_server: int, _origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:

@@ -36,6 +36,7 @@ from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 from tests.simulation.oracles import Oracles
 from tests.simulation.watched import WatchedStore
+from tests.support.records import view_of
 
 CREDENTIALS = Credentials(0, 0)
 RIGHTS = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))
@@ -92,7 +93,7 @@ class Scripted:
 
     def view(self, obj: int, servers: Sequence[int]) -> ObjectHistorySet:
         """The histories of some servers as they are now."""
-        return ObjectHistorySet.of(obj, {s: self.history(s, obj) for s in servers}, mask_of(servers))
+        return view_of(obj, {s: self.history(s, obj) for s in servers})
 
     def times(self, server: int, obj: int) -> list[str]:
         """A history's logical times, oldest first, barriers marked."""

@@ -8,11 +8,12 @@ from hypothesis import strategies as st
 
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, column
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
 from qunfs.protocol.model.quorum import servers_of
+from tests.support.records import history_of, method_at
 
 N, OBJ = 6, 77
-HISTORY = ReplicaHistory((ZERO, method(LogicalTimestamp(1, 0, 1, b"d" * 32), (OBJ, 78), (ZERO.lt, ZERO.lt))))
+HISTORY = history_of(ZERO, method_at(1, OBJ, 78))
 
 
 def _authenticator(server: int) -> Authenticator:

@@ -23,40 +23,31 @@ from qunfs.protocol.model.history import (
     ZERO_HISTORY,
     Candidate,
     Kind,
-    LogicalTimestamp,
     ObjectHistorySet,
     ReplicaHistory,
-    barrier,
     copy,
     method,
 )
 from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from tests.support.records import barrier_at, history_of, method_at, timestamp, view_of
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741
 QUORUM, SESSION = 0b11111, b"s" * 16
 
 
-def _lt(time: int, is_barrier: int = 0, digest: bytes = b"d") -> LogicalTimestamp:
-    return LogicalTimestamp(time, is_barrier, 1, digest * 32)
-
-
-ONE = method(_lt(1), (O,), (ZERO.lt,))
-RIVAL = method(_lt(1, digest=b"e"), (O,), (ZERO.lt,))
-TWO = method(_lt(2), (O,), (ONE.lt,))
-BAR = barrier(_lt(2, 1), (O,), (ZERO.lt,))
-HIGH = barrier(_lt(9, 1), (O,), (ZERO.lt,))
-JOINT = method(_lt(1), (O, P), (ZERO.lt, ZERO.lt))
-
-
-def _rh(*records: Candidate) -> ReplicaHistory:
-    return ReplicaHistory(records)
+ONE = method_at(1, O)
+RIVAL = method_at(1, O, digest=b"e")
+TWO = method_at(2, O, on=ONE)
+BAR = barrier_at(2, O)
+HIGH = barrier_at(9, O)
+JOINT = method_at(1, O, P)
 
 
 def _view(*histories: ReplicaHistory, obj: int = O) -> ObjectHistorySet:
     shown = dict(enumerate(histories))
-    return ObjectHistorySet.of(obj, shown, (1 << len(histories)) - 1)
+    return view_of(obj, shown)
 
 
 def _classify(
@@ -67,7 +58,7 @@ def _classify(
     return result.kind, result.obj_cand, result.bar_cand
 
 
-WITH_ONE, BASED_ON_ONE = _rh(ZERO, ONE), _rh(ONE)
+WITH_ONE, BASED_ON_ONE = history_of(ZERO, ONE), history_of(ONE)
 
 
 def test_lines_710_711_method_on_the_initial_candidate() -> None:
@@ -90,7 +81,7 @@ def test_line_705_barrier_when_the_latest_is_incomplete(holders: int) -> None:
 
 
 def test_line_705_barrier_for_contenders() -> None:
-    rival = _rh(ZERO, RIVAL)
+    rival = history_of(ZERO, RIVAL)
     assert _classify(WITH_ONE, WITH_ONE, WITH_ONE, rival, rival)[:2] == (Kind.BARRIER, ONE)
 
 
@@ -104,42 +95,42 @@ def test_proof_by_base_needs_more_than_can_lie() -> None:
 
 
 def test_what_is_proven_is_a_source_whatever_its_order() -> None:
-    based, without = _rh(ONE, BAR), _rh(ZERO, BAR)
+    based, without = history_of(ONE, BAR), history_of(ZERO, BAR)
     assert _classify(based, based, without, without, without) == (Kind.COPY, ONE, BAR)
     assert _classify(based, without, without, without, without) == (Kind.COPY, ZERO, BAR)
 
 
 def test_lines_707_708_copy_when_a_quorum_has_the_latest_barrier() -> None:
-    with_barrier = _rh(ZERO, ONE, BAR)
+    with_barrier = history_of(ZERO, ONE, BAR)
     assert _classify(*[with_barrier] * 5) == (Kind.COPY, ONE, BAR)
 
 
 def test_line_707_a_repairable_barrier_is_not_enough() -> None:
     """Line 1201 makes it the barrier candidate; copying needs it in a quorum."""
-    with_barrier = _rh(ZERO, ONE, BAR)
+    with_barrier = history_of(ZERO, ONE, BAR)
     assert _classify(*[with_barrier] * 4, WITH_ONE) == (Kind.BARRIER, ONE, BAR)
 
 
 def test_line_707_the_barrier_must_be_the_latest() -> None:
-    with_barrier = _rh(ZERO, ONE, BAR)
-    kind, _, bar = _classify(*[with_barrier] * 4, _rh(ZERO, ONE, BAR, HIGH))
+    with_barrier = history_of(ZERO, ONE, BAR)
+    kind, _, bar = _classify(*[with_barrier] * 4, history_of(ZERO, ONE, BAR, HIGH))
     assert (kind, bar) == (Kind.BARRIER, BAR)
 
 
 def test_line_710_a_later_barrier_forbids_a_method() -> None:
-    assert _classify(*[WITH_ONE] * 4, _rh(ZERO, ONE, BAR))[0] is Kind.BARRIER
+    assert _classify(*[WITH_ONE] * 4, history_of(ZERO, ONE, BAR))[0] is Kind.BARRIER
 
 
 def test_barriers_are_never_proven() -> None:
-    view = _view(*[_rh(ZERO, BAR)] * 5)
+    view = _view(*[history_of(ZERO, BAR)] * 5)
     assert proven(Q, [view]).records == {ZERO}
 
 
 def test_a_proof_on_one_object_holds_for_the_whole_operation() -> None:
     """JOINT is repairable on O; a quorum has it on P."""
-    shown = [_rh(ZERO, JOINT)] * 4 + [ZERO_HISTORY]
+    shown = [history_of(ZERO, JOINT)] * 4 + [ZERO_HISTORY]
     assert _classify(*shown)[0] is Kind.BARRIER
-    proof = _view(_rh(JOINT), *[_rh(ZERO, JOINT)] * 4, obj=P)
+    proof = _view(history_of(JOINT), *[history_of(ZERO, JOINT)] * 4, obj=P)
     assert _classify(*shown, evidence=(proof,)) == (Kind.METHOD, JOINT, None)
 
 
@@ -171,7 +162,7 @@ def test_lines_1109_1112_barrier() -> None:
 
 
 def test_lines_1113_1116_copy() -> None:
-    made = setup(Q, _request(Kind.COPY, _view(*[_rh(ZERO, ONE, BAR)] * 5))).candidate
+    made = setup(Q, _request(Kind.COPY, _view(*[history_of(ZERO, ONE, BAR)] * 5))).candidate
     assert (made.kind, made.lt.time, made.lt.barrier) == (Kind.COPY, 3, 0)
     assert made.conditioned_on(O) == ONE.lt
     assert made.current(O) == BAR.lt
@@ -179,41 +170,50 @@ def test_lines_1113_1116_copy() -> None:
 
 
 def test_a_copy_of_the_initial_candidate_begins_a_version() -> None:
-    made = setup(Q, _request(Kind.COPY, _view(*[_rh(ZERO, BAR)] * 5))).candidate
+    made = setup(Q, _request(Kind.COPY, _view(*[history_of(ZERO, BAR)] * 5))).candidate
     assert (made.src, made.bot) == (made.lt, (ZERO.lt,))
 
 
 def test_what_is_proven_is_copied_on_one_of_its_objects_alone() -> None:
     """The record names all objects of the version, so that it counts with those that touch them."""
-    joint_barrier = barrier(_lt(2, 1), (O, P), (ZERO.lt, ZERO.lt))
-    made = setup(Q, _request(Kind.COPY, _view(*[_rh(ZERO, JOINT, joint_barrier)] * 5))).candidate
+    joint_barrier = barrier_at(2, O, P)
+    made = setup(Q, _request(Kind.COPY, _view(*[history_of(ZERO, JOINT, joint_barrier)] * 5))).candidate
     assert (made.objects, made.whole, made.segment) == ((O,), (O, P), JOINT.segment)
 
 
 def test_who_holds_what_builds_on_a_version_vouches_for_it() -> None:
     """TWO builds on ONE; whoever has let go of ONE for it counts towards that, but not instead of all who have it."""
-    after, without = method(_lt(2), (O,), (ONE.lt,)), _rh(ZERO, HIGH)
-    moved_on = _rh(after, HIGH)
-    assert _classify(_rh(ZERO, ONE, HIGH), _rh(ONE, HIGH), moved_on, without, without) == (Kind.COPY, ONE, HIGH)
-    assert _classify(_rh(ZERO, ONE, HIGH), moved_on, without, without, without) == (Kind.COPY, ZERO, HIGH)
+    after, without = method_at(2, O, on=ONE), history_of(ZERO, HIGH)
+    moved_on = history_of(after, HIGH)
+    assert _classify(history_of(ZERO, ONE, HIGH), history_of(ONE, HIGH), moved_on, without, without) == (
+        Kind.COPY,
+        ONE,
+        HIGH,
+    )
+    assert _classify(history_of(ZERO, ONE, HIGH), moved_on, without, without, without) == (Kind.COPY, ZERO, HIGH)
 
 
 def test_more_servers_than_can_lie_say_what_a_version_is() -> None:
     """A liar twists the record that others have built on."""
-    twisted, after = method(ONE.lt, (O, P), (ZERO.lt, ZERO.lt)), method(_lt(2), (O,), (ONE.lt,))
-    shown = [_rh(ZERO, twisted, HIGH), *[_rh(ONE, after, HIGH)] * 2, _rh(ONE, HIGH), _rh(ZERO, HIGH)]
+    twisted, after = method(ONE.lt, (O, P), (ZERO.lt, ZERO.lt)), method_at(2, O, on=ONE)
+    shown = [
+        history_of(ZERO, twisted, HIGH),
+        *[history_of(ONE, after, HIGH)] * 2,
+        history_of(ONE, HIGH),
+        history_of(ZERO, HIGH),
+    ]
     assert _classify(*shown) == (Kind.COPY, ONE, HIGH)
 
 
 def test_copy_of_a_repairable_record_goes_on_with_its_segment() -> None:
-    shown = [_rh(ZERO, TWO, HIGH)] * 3 + [_rh(ZERO, HIGH)] * 2
+    shown = [history_of(ZERO, TWO, HIGH)] * 3 + [history_of(ZERO, HIGH)] * 2
     made = setup(Q, _request(Kind.COPY, _view(*shown))).candidate
     assert (made.src, made.bottom(O)) == (TWO.src, TWO.bottom(O))
 
 
 def test_a_repairable_record_of_several_objects_is_copied_on_all_of_them() -> None:
-    joint_barrier = barrier(_lt(2, 1), (O, P), (ZERO.lt, ZERO.lt))
-    shown = [_rh(ZERO, JOINT, joint_barrier)] * 3 + [_rh(ZERO, joint_barrier)] * 2
+    joint_barrier = barrier_at(2, O, P)
+    shown = [history_of(ZERO, JOINT, joint_barrier)] * 3 + [history_of(ZERO, joint_barrier)] * 2
     with pytest.raises(RequestRefused, match="on all its objects"):
         setup(Q, _request(Kind.COPY, _view(*shown)))
     both = setup(Q, _request(Kind.COPY, _view(*shown), _view(*shown, obj=P))).candidate
@@ -222,9 +222,9 @@ def test_a_repairable_record_of_several_objects_is_copied_on_all_of_them() -> No
 
 
 def test_a_joint_copy_copies_one_record() -> None:
-    bar_p = barrier(_lt(2, 1), (P,), (ZERO.lt,))
-    one_p = method(_lt(1), (P,), (ZERO.lt,))
-    views = _view(*[_rh(ZERO, ONE, BAR)] * 5), _view(*[_rh(ZERO, one_p, bar_p)] * 5, obj=P)
+    bar_p = barrier_at(2, P)
+    one_p = method_at(1, P)
+    views = _view(*[history_of(ZERO, ONE, BAR)] * 5), _view(*[history_of(ZERO, one_p, bar_p)] * 5, obj=P)
     with pytest.raises(RequestRefused, match="one record"):
         setup(Q, _request(Kind.COPY, *views))
 
@@ -234,7 +234,7 @@ def test_kinds_must_be_what_the_views_call_for(kind: Kind) -> None:
     views = {
         Kind.METHOD: _view(*[WITH_ONE] * 5),
         Kind.BARRIER: _view(*[WITH_ONE] * 3, *[ZERO_HISTORY] * 2),
-        Kind.COPY: _view(*[_rh(ZERO, ONE, BAR)] * 5),
+        Kind.COPY: _view(*[history_of(ZERO, ONE, BAR)] * 5),
     }
     for shown, view in views.items():
         sound = kind is shown or (kind, shown) == (Kind.BARRIER, Kind.COPY)
@@ -257,21 +257,23 @@ def test_a_view_is_exactly_a_quorum_or_nothing_at_the_initial_version() -> None:
 
 
 def test_one_timestamp_for_all_objects_above_all_of_them() -> None:
-    one_p = [method(_lt(time), (P,), (ZERO.lt,)) for time in (1, 8)]
-    views = _view(*[WITH_ONE] * 5), _view(*[_rh(ZERO, *one_p)] * 5, obj=P)
+    one_p = [method_at(time, P) for time in (1, 8)]
+    views = _view(*[WITH_ONE] * 5), _view(*[history_of(ZERO, *one_p)] * 5, obj=P)
     made = setup(Q, _request(Kind.METHOD, *views)).candidate
     assert made.lt.time == 9
     assert made.lt_co == (ONE.lt, one_p[1].lt)
 
 
 def _renewed(source: Candidate, time: int) -> Candidate:
-    return copy(_lt(time), source.objects, (source.src,), (_lt(time - 1, 1),), continues=source)
+    return copy(
+        timestamp(time), source.objects, (source.src,), (timestamp(time - 1, is_barrier=True),), continues=source
+    )
 
 
 def test_a_method_on_what_was_renewed_is_current_up_to_that() -> None:
     """It builds on the version and is taken by whoever has nothing later than the renewal, seen at once or counted."""
     renewal = _renewed(ONE, 9)
-    for view in (_view(*[_rh(ZERO, renewal)] * 5), _view(*[_rh(ZERO, renewal)] * 4, _rh(renewal))):
+    for view in (_view(*[history_of(ZERO, renewal)] * 5), _view(*[history_of(ZERO, renewal)] * 4, history_of(renewal))):
         made = setup(Q, _request(Kind.METHOD, view)).candidate
         assert (made.lt_co, made.bot, made.cur) == ((ONE.lt,), (ONE.lt,), (renewal.lt,))
 
@@ -279,7 +281,7 @@ def test_a_method_on_what_was_renewed_is_current_up_to_that() -> None:
 def test_a_later_copy_in_bases_proves_the_version_only() -> None:
     """One correct server may have that copy alone, and others something later than ONE: it has to be copied first."""
     renewal = _renewed(ONE, 9)
-    view = _view(_rh(renewal), _rh(renewal), *[_rh(ZERO, ONE)] * 3)
+    view = _view(history_of(renewal), history_of(renewal), *[history_of(ZERO, ONE)] * 3)
     proof = proven(Q, (view,))
     assert renewal not in proof
     assert proof.of_version(renewal)
@@ -289,14 +291,20 @@ def test_a_later_copy_in_bases_proves_the_version_only() -> None:
 
 def test_holders_of_different_renewals_add_up() -> None:
     """Three have the version, each by another record of it; it may be established."""
-    view = _view(_rh(ZERO, ONE), _rh(ZERO, _renewed(ONE, 5)), _rh(ZERO, _renewed(ONE, 9)), ZERO_HISTORY, ZERO_HISTORY)
+    view = _view(
+        history_of(ZERO, ONE),
+        history_of(ZERO, _renewed(ONE, 5)),
+        history_of(ZERO, _renewed(ONE, 9)),
+        ZERO_HISTORY,
+        ZERO_HISTORY,
+    )
     assert classify(Q, view, Proof({ZERO})).obj_cand.src == ONE.lt
 
 
 def test_renewing_something_old_does_not_make_it_new() -> None:
     """ONE is what TWO builds on, and a liar shows a later copy of it: TWO may be established, and goes on."""
-    two = method(_lt(2), (O,), (ONE.lt,))
-    view = _view(*[_rh(ONE, two)] * 3, _rh(ZERO, ONE), _rh(ZERO, _renewed(ONE, 9)))
+    two = method_at(2, O, on=ONE)
+    view = _view(*[history_of(ONE, two)] * 3, history_of(ZERO, ONE), history_of(ZERO, _renewed(ONE, 9)))
     assert classify(Q, view, Proof({ZERO, ONE})).obj_cand == two
 
 
@@ -322,9 +330,9 @@ HISTORIES = {
     obj: [
         ZERO_HISTORY,
         *[
-            _rh(*records)
-            for first in (method(_lt(1), (obj,), (ZERO.lt,)), method(_lt(1), (O, P), (ZERO.lt, ZERO.lt)))
-            for second in (method(_lt(7), (obj,), (first.lt,)), barrier(_lt(2, 1), (obj,), (ZERO.lt,)))
+            history_of(*records)
+            for first in (method_at(1, obj), method_at(1, O, P))
+            for second in (method_at(7, obj, on=first), barrier_at(2, obj))
             for records in ((ZERO, first), (first,), (ZERO, first, second), (first, second), (ZERO, second))
         ],
     ]
@@ -342,7 +350,7 @@ def _sets(draw: st.DrawFn, obj: int) -> ObjectHistorySet:
     )
     first = draw(st.integers(0, 6 - servers))
     histories = {first + i: history for i, history in enumerate(shown)}
-    return ObjectHistorySet.of(obj, histories, ((1 << servers) - 1) << first)
+    return view_of(obj, histories)
 
 
 @st.composite
@@ -367,7 +375,7 @@ def _outcome(make: Callable[[QuorumSystem, Request], Setup], request: Request) -
 
 
 @given(_requests())
-@example(_request(Kind.METHOD, ObjectHistorySet(O, ()), _view(*[_rh(ZERO, JOINT)] * 5, obj=P)))
+@example(_request(Kind.METHOD, ObjectHistorySet(O, ()), _view(*[history_of(ZERO, JOINT)] * 5, obj=P)))
 def test_unanimous_views_make_the_candidate_that_classification_makes(request: Request) -> None:
     assert _outcome(setup, request) == _outcome(setup_classified, request)
     exact = all(view.mask == 0 or Q.is_view(view.mask) for view in request.views)

@@ -7,7 +7,7 @@ from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground, is_vouched_for
-from qunfs.protocol.model.history import ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     HEADER,
@@ -27,6 +27,7 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import CREDENTIALS, A, B, Scripted
 from tests.protocol.test_rules_client import RECORD, RIVAL, TAKEN, Round, _client
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.records import history_of, method_at
 
 Q = threshold(1)
 
@@ -127,7 +128,7 @@ def test_another_answer_than_what_counts_is_a_lie_and_none_is_not() -> None:
 # ---- answers of queries
 
 
-LATER = ReplicaHistory((RECORD, method(LogicalTimestamp(2, 0, 1, b"g" * 32), (A,), (RECORD.lt,))))
+LATER = history_of(RECORD, method_at(2, A, on=RECORD, digest=b"g"))
 
 
 def _queried(*told: tuple[ReplicaHistory, Code, bytes], large: bool = False) -> int:

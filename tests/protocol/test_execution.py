@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from qunfs.protocol.model.history import Kind, LogicalTimestamp
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code, Method, Operation
@@ -13,6 +13,7 @@ from qunfs.protocol.store.interface import MemoryRows, Overlay
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import CREDENTIALS, A, B, Scripted, altered
 from tests.simulation.objects import SIMULATED, pack, unpack
+from tests.support.records import timestamp
 
 CLIENT = 4
 
@@ -26,7 +27,7 @@ class Objects:
         self._time = 0
 
     def views(self, objects: Sequence[int]) -> dict[int, Overlay]:
-        return {o: self._store.open(o, self._heads.get(o, LogicalTimestamp(0, 0, 0, bytes(32)))) for o in objects}
+        return {o: self._store.open(o, self._heads.get(o, ZERO_TIMESTAMP)) for o in objects}
 
     def run(self, operation: Operation, client: int = CLIENT) -> Execution:
         """Run an update as a replica does, keeping its version when there is one."""
@@ -34,9 +35,9 @@ class Objects:
         views = self.views(operation.objects)
         execution = run_update(_method(operation), operation, client, self._time, views, DEFAULT_LIMITS)
         if execution.effective:
-            lt = LogicalTimestamp(self._time, 0, client, bytes(32))
+            lt = timestamp(self._time, client=client)
             for obj, view in views.items():
-                parent = self._heads.get(obj, LogicalTimestamp(0, 0, 0, bytes(32)))
+                parent = self._heads.get(obj, ZERO_TIMESTAMP)
                 self._store.add_version(obj, lt, parent, view.changes(), execution.answer)
             self._heads.update(dict.fromkeys(views, lt))
         return execution

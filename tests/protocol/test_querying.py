@@ -10,21 +10,14 @@ from qunfs.protocol.client.query_round import Item, QueryRound, answer_digest
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    ZERO_TIMESTAMP,
-    Kind,
-    LogicalTimestamp,
-    ReplicaHistory,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, ZERO_TIMESTAMP, Kind
 from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import CREDENTIALS, Scripted
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.records import history_of, method_at
 
 OBJ = 60
 LONG = b"a long answer"
@@ -77,10 +70,10 @@ def test_servers_asked_after_a_version_is_settled_are_asked_for_it() -> None:
     """Two of the histories are ahead with an incomplete version, so that too few answer at the settled one."""
     item = _item()
     query_round = _round(item, _cache())
-    ahead = method(LogicalTimestamp(1, 0, 1, b"d" * 32), (OBJ,), (ZERO_TIMESTAMP,))
+    ahead = method_at(1, OBJ)
     for server in range(5):
         query_round.message(server)
-        history = ZERO_HISTORY if server < 3 else ReplicaHistory((ZERO, ahead))
+        history = ZERO_HISTORY if server < 3 else history_of(ZERO, ahead)
         lt = ZERO_TIMESTAMP if server < 1 else ahead.lt
         reply = QueryReply((QueryResult(Code.OK, (lt,), answer_digest(LONG), (Shown(history, b""),)),))
         query_round.take_untrusted(server, reply.pack(query_round.number), 6)

@@ -5,16 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_TIMESTAMP,
-    Candidate,
-    Kind,
-    LogicalTimestamp,
-    ReplicaHistory,
-    barrier,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, Candidate, Kind, LogicalTimestamp, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Adopt, Status, Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
@@ -25,6 +16,7 @@ from qunfs.protocol.replica.state_machine import Origin, Send
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B, Scripted
+from tests.support.records import barrier_at, history_of, timestamp
 
 QUORUM = range(5)
 CLIENT = Origin(False, 1, 1)
@@ -83,8 +75,8 @@ def test_what_nobody_holds_is_not_adopted() -> None:
     """A barrier has no contents that would be missing; a record at a known time has them, and is another record."""
     world = Scripted((A, B), liar=False)
     record = _joint(world)
-    invented = barrier(LogicalTimestamp(9, 1, 1, b"i" * 32), (A,), (ZERO.lt,))
-    altered = method(record.lt, record.objects, (LogicalTimestamp(0, 0, 1, b"a" * 32),) * 2)
+    invented = barrier_at(9, A, digest=b"i")
+    altered = method(record.lt, record.objects, (timestamp(0, digest=b"a"),) * 2)
     for made_up in (invented, altered):
         (payload,) = world.deliver(5, CLIENT, Adopt(made_up, 0b1111).pack(3))
         reply = parse_reply_untrusted(payload, (made_up.objects,), 6)[1]
@@ -93,7 +85,7 @@ def test_what_nobody_holds_is_not_adopted() -> None:
 
 
 def _invented(time: int) -> Candidate:
-    return barrier(LogicalTimestamp(time, 1, 1, b"i" * 32), (A,), (ZERO.lt,))
+    return barrier_at(time, A, digest=b"i")
 
 
 @pytest.mark.parametrize("times", [range(1, 1 + 2 * DEFAULT_LIMITS.sync_jobs_max), [1] * 10_000])
@@ -112,7 +104,7 @@ def test_one_client_does_not_take_what_others_need_to_adopt(times: Sequence[int]
 def test_a_made_up_record_of_the_same_time_keeps_nobody_from_adopting_the_real_one() -> None:
     world = Scripted((A, B), liar=False)
     record = _joint(world)
-    made_up = method(record.lt, record.objects, (LogicalTimestamp(0, 0, 1, b"a" * 32),) * 2)
+    made_up = method(record.lt, record.objects, (timestamp(0, digest=b"a"),) * 2)
     _step(world, 5, CLIENT, Adopt(made_up, 0b1111).pack(3))  # and nobody answers
     (payload,) = world.deliver(5, OTHER_CLIENT, Adopt(record, 0b1111).pack(3))
     reply = parse_reply_untrusted(payload, (record.objects,), 6)[1]
@@ -212,8 +204,8 @@ def test_a_server_that_missed_a_version_fetches_it() -> None:
 # ---- the jobs themselves
 
 OBJ = 7
-TARGET = LogicalTimestamp(3, 0, 1, b"t" * 32)
-MINE = LogicalTimestamp(1, 0, 1, b"m" * 32)
+TARGET = timestamp(3, digest=b"t")
+MINE = timestamp(1, digest=b"m")
 
 
 def _asked(sync: Synchroniser) -> list[tuple[int, int, Sync]]:
@@ -259,7 +251,7 @@ def test_a_late_difference_from_one_version_is_no_vote_on_that_from_another() ->
     store, host = VersionStore(MemoryRows(), {}), VersionStore(MemoryRows(), {})
     for one in (store, host):
         one.add_version(OBJ, MINE, ZERO_TIMESTAMP, {b"old": b"row"}, b"")
-        one.set_history(OBJ, ReplicaHistory((ZERO, method(MINE, (OBJ,), (ZERO.lt,)))))
+        one.set_history(OBJ, history_of(ZERO, method(MINE, (OBJ,), (ZERO.lt,))))
     host.add_version(OBJ, TARGET, MINE, {b"new": b"row"}, b"")
     sync = Synchroniser(0, threshold(1), store, replace(DEFAULT_LIMITS))
     sync.want_version(OBJ, TARGET, 0b1110, b"", 0.0)

@@ -4,39 +4,25 @@ import pytest
 
 from qunfs.protocol.model.classify import Proof, Request, RequestRefused, classify, proven, setup
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Candidate,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    ReplicaHistory,
-    barrier,
-    copy,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, ReplicaHistory, copy
 from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.quorum import ThresholdQuorums, threshold
+from tests.support.records import barrier_at, method_at, timestamp, view_of
 
 Q = threshold(1)
 O, P = 7, 8  # noqa: E741
 
 
-def _lt(time: int, is_barrier: int = 0, digest: bytes = b"d") -> LogicalTimestamp:
-    return LogicalTimestamp(time, is_barrier, 1, digest * 32)
-
-
-ONE = method(_lt(1), (O,), (ZERO.lt,))
-TWO = method(_lt(2), (O,), (ONE.lt,))
-LATER = method(_lt(3), (O,), (ONE.lt,))
-BAR = barrier(_lt(2, 1), (O,), (ONE.lt,))
-JOINT = method(_lt(1), (O, P), (ZERO.lt, ZERO.lt))
+ONE = method_at(1, O)
+TWO = method_at(2, O, on=ONE)
+LATER = method_at(3, O, on=ONE)
+BAR = barrier_at(2, O, on=ONE)
+JOINT = method_at(1, O, P)
 
 
 def _view(*histories: tuple[Candidate, ...], obj: int = O) -> ObjectHistorySet:
     shown = {server: ReplicaHistory(records) for server, records in enumerate(histories)}
-    return ObjectHistorySet.of(obj, shown, (1 << len(shown)) - 1)
+    return view_of(obj, shown)
 
 
 def _request(kind: Kind, *views: ObjectHistorySet, evidence: tuple[ObjectHistorySet, ...] = ()) -> Request:
@@ -69,8 +55,8 @@ def test_each_constraint_is_checked_for_itself(why: str, n: int, q: int, r: int)
 
 
 def test_a_copy_of_a_copy_belongs_to_the_segment_of_the_first() -> None:
-    first = copy(_lt(3), (O,), (ONE.lt,), (BAR.lt,), continues=ONE)
-    second = copy(_lt(5), (O,), (first.lt,), (_lt(4, 1),), continues=first)
+    first = copy(timestamp(3), (O,), (ONE.lt,), (BAR.lt,), continues=ONE)
+    second = copy(timestamp(5), (O,), (first.lt,), (timestamp(4, is_barrier=True),), continues=first)
     assert (second.src, second.bot) == (ONE.lt, ONE.bot)
 
 
@@ -104,12 +90,9 @@ def test_line_710_a_repairable_candidate_that_is_proven_is_the_latest_there() ->
 
 # ---- METHOD, BARRIER and COPY of several objects
 
-READY = {obj: _view(*[(ZERO, method(_lt(1), (obj,), (ZERO.lt,)))] * 5, obj=obj) for obj in (O, P)}
-UNDER_BARRIER = {
-    obj: _view(*[(ZERO, method(_lt(1), (obj,), (ZERO.lt,)), barrier(_lt(2, 1), (obj,), (ZERO.lt,)))] * 5, obj=obj)
-    for obj in (O, P)
-}
-UNREADY = {obj: _view(*[(ZERO, method(_lt(1), (obj,), (ZERO.lt,)))] * 3, *[(ZERO,)] * 2, obj=obj) for obj in (O, P)}
+READY = {obj: _view(*[(ZERO, method_at(1, obj))] * 5, obj=obj) for obj in (O, P)}
+UNDER_BARRIER = {obj: _view(*[(ZERO, method_at(1, obj), barrier_at(2, obj))] * 5, obj=obj) for obj in (O, P)}
+UNREADY = {obj: _view(*[(ZERO, method_at(1, obj))] * 3, *[(ZERO,)] * 2, obj=obj) for obj in (O, P)}
 
 
 @pytest.mark.parametrize(
@@ -135,7 +118,7 @@ def test_every_object_of_a_request_calls_for_its_kind(
 
 def test_a_joint_copy_needs_a_barrier_on_every_object() -> None:
     """Both objects show the same record; only one is under a barrier in a quorum."""
-    bar = {obj: barrier(_lt(2, 1), (obj,), (ZERO.lt,)) for obj in (O, P)}
+    bar = {obj: barrier_at(2, obj) for obj in (O, P)}
     under = {obj: _view(*[(ZERO, JOINT, bar[obj])] * 3, *[(ZERO, bar[obj])] * 2, obj=obj) for obj in (O, P)}
     unready = _view(*[(ZERO, JOINT)] * 3, (ZERO, bar[P]), (ZERO,), obj=P)
     assert setup(Q, _request(Kind.COPY, under[O], under[P])).candidate.objects == (O, P)

@@ -9,19 +9,20 @@ from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.client.update_round import Outcome, UpdateRound, _note_complaints
-from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Culled, Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.quorum import servers_of, threshold
 from tests.protocol.scripted import A, B, C, Scripted
 from tests.protocol.talk import Talk
 from tests.simulation.objects import LEDGER, SIMULATED, pack, unpack
+from tests.support.records import barrier_at, history_of, method_at
 
 Q = threshold(1)
-RECORD = method(LogicalTimestamp(1, 0, 1, b"d" * 32), (A,), (ZERO.lt,))
-TAKEN = ReplicaHistory((ZERO, RECORD))
-RIVAL = ReplicaHistory((ZERO, method(LogicalTimestamp(1, 0, 2, b"e" * 32), (A,), (ZERO.lt,))))
-PRUNED = ReplicaHistory((method(LogicalTimestamp(7, 0, 2, b"f" * 32), (A,), (ZERO.lt,)),))
+RECORD = method_at(1, A)
+TAKEN = history_of(ZERO, RECORD)
+RIVAL = history_of(ZERO, method_at(1, A, client=2, digest=b"e"))
+PRUNED = history_of(method_at(7, A, client=2, digest=b"f"))
 
 
 def _client(buffers: int = BUFFERS) -> Client:
@@ -254,12 +255,12 @@ def test_who_issued_bad_macs_to_more_than_can_lie_is_left_out() -> None:
 @pytest.mark.parametrize("late", [False, True])
 def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
     """All servers would refuse it, again and again, and nothing would be repaired, though the object needs that."""
-    joint = method(LogicalTimestamp(1, 0, 1, b"j" * 32), (A, B), (ZERO.lt, ZERO.lt))
-    end_of_time = barrier(LogicalTimestamp((1 << 63) - 1, 1, 2, b"z" * 32), (B,), (joint.lt,))
+    joint = method_at(1, A, B, digest=b"j")
+    end_of_time = barrier_at((1 << 63) - 1, B, on=joint, client=2, digest=b"z")
     trust = Trust(Q, lambda: 1_700_000_000_000_000_000)
     cache = HistoryCache(Q, trust)
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
-    taken, liars = ReplicaHistory((ZERO, joint)), ReplicaHistory((ZERO, joint, *[end_of_time] * late))
+    taken, liars = history_of(ZERO, joint), history_of(ZERO, joint, *[end_of_time] * late)
     cache.note((A,), (Shown(ZERO_HISTORY, b"?"),), 0b010000, vectors)
     cache.note((A,), (Shown(taken, b"?"),), 0b001111, vectors)
     cache.note((B,), (Shown(taken, b"?"),), 0b001111, vectors)

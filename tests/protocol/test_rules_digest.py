@@ -1,17 +1,10 @@
 """Compact timestamps (section 3.5): whatever a request consists of, another one of it is another timestamp."""
 
 from qunfs.protocol.model.classify import Request, _digest
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    ReplicaHistory,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.operation import Credentials, Operation
 from tests.protocol.scripted import altered
+from tests.support.records import history_of, method_at
 
 OBJ = 7
 OPERATION = Operation((OBJ,), ("ledger",), "ledger.append", 1, b"\xc0", Credentials(0, 0), 1, OBJ, b"s" * 16, 1)
@@ -30,7 +23,7 @@ OTHER_OPERATIONS = [
         "sequence": 2,
     }.items()
 ]
-ONE = ReplicaHistory((ZERO, method(LogicalTimestamp(1, 0, 1, b"d" * 32), (OBJ,), (ZERO.lt,))))
+ONE = history_of(ZERO, method_at(1, OBJ))
 VIEW, OTHERS_VIEW = ObjectHistorySet(OBJ, ((ONE, 0b11111),)), ObjectHistorySet(OBJ, ((ONE, 0b111110),))
 REQUEST = Request(Kind.METHOD, 1, b"s" * 16, OPERATION, (VIEW,))
 CONDITION = [ZERO.lt.pack()]

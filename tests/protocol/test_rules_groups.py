@@ -14,35 +14,22 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
 from qunfs.protocol.model.classify import Request, RequestRefused, classify, proven, setup
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Candidate,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    ReplicaHistory,
-    barrier,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.objects import SIMULATED
+from tests.support.records import barrier_at, history_of, method_at, view_of
 
 SITES = recursive_threshold([(1, 1), (0, 1)])
 EVERYONE = range(24)
 O = 7  # noqa: E741
 
 
-def _lt(time: int, is_barrier: int = 0) -> LogicalTimestamp:
-    return LogicalTimestamp(time, is_barrier, 1, b"d" * 32)
-
-
-ONE = method(_lt(1), (O,), (ZERO.lt,))
-BAR = barrier(_lt(1, 1), (O,), (ZERO.lt,))
-WITH_ONE, BASED_ON_ONE, WITH_BAR = ReplicaHistory((ZERO, ONE)), ReplicaHistory((ONE,)), ReplicaHistory((ZERO, BAR))
+ONE = method_at(1, O)
+BAR = barrier_at(1, O)
+WITH_ONE, BASED_ON_ONE, WITH_BAR = history_of(ZERO, ONE), history_of(ONE), history_of(ZERO, BAR)
 
 FOUR_SITES = list(range(16))
 """More servers than a quorum has, and none."""
@@ -58,7 +45,7 @@ TWO_SERVERS = [0, 4]
 def _shown(history: ReplicaHistory, holders: list[int]) -> ObjectHistorySet:
     """Everybody's histories; those who do not hold this one have nothing."""
     histories = {server: history if server in holders else ZERO_HISTORY for server in EVERYONE}
-    return ObjectHistorySet.of(O, histories, mask_of(EVERYONE))
+    return view_of(O, histories)
 
 
 def _classified(history: ReplicaHistory, holders: list[int]) -> tuple[Kind, Candidate, Candidate | None]:
@@ -74,7 +61,7 @@ def test_a_record_is_proven_by_a_quorum_of_sites() -> None:
 
 def test_a_record_shown_by_one_quorum_alone_is_proven_if_it_is_one() -> None:
     for servers, holds in ((FOUR_SITES, False), (VIEW, True)):
-        alone = ObjectHistorySet.of(O, dict.fromkeys(servers, WITH_ONE), mask_of(servers))
+        alone = view_of(O, dict.fromkeys(servers, WITH_ONE))
         assert (ONE in proven(SITES, (alone,))) == holds
 
 
@@ -99,7 +86,7 @@ def test_lines_707_711_copy_and_method_take_a_quorum_of_sites() -> None:
 
 def test_a_view_is_a_quorum_of_sites_with_none_to_spare() -> None:
     def request(servers: list[int]) -> Request:
-        view = ObjectHistorySet.of(O, dict.fromkeys(servers, ZERO_HISTORY), mask_of(servers))
+        view = view_of(O, dict.fromkeys(servers, ZERO_HISTORY))
         return Request(Kind.BARRIER, 1, bytes(16), None, (view,), ())
 
     for servers in (FOUR_SITES[:15], [*VIEW, 3], [*VIEW, 20], [*VIEW, 20, 21, 22]):
@@ -138,8 +125,8 @@ def test_an_update_is_done_at_a_quorum_of_sites() -> None:
 
 def test_later_versions_are_repairable_by_sites() -> None:
     """In some quorum the holders of a later record and those whose base is later are no repairable set."""
-    two = method(_lt(2), (O,), (ONE.lt,))
+    two = method_at(2, O, on=ONE)
     for servers, newest in (([*TWO_SITES[4:], 8], ONE), (list(range(16)), None)):
-        later = {server: ReplicaHistory((ZERO, ONE, two)) for server in servers}
+        later = {server: history_of(ZERO, ONE, two) for server in servers}
         histories = dict.fromkeys(EVERYONE, WITH_ONE) | later
         assert newest_established(SITES, O, histories, (), 100) == newest

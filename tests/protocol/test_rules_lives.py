@@ -9,15 +9,7 @@ import pytest
 
 from qunfs.protocol.client.server_lives import Renewals
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Candidate,
-    LogicalTimestamp,
-    ReplicaHistory,
-    barrier,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, method
 from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.replica.life_numbers import LIFE_STEP, Life, count_of, life_after, start_after
@@ -26,22 +18,19 @@ from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B
+from tests.support.records import barrier_at, history_of, method_at, timestamp
 
 WALL_NS = 1_700_000_000 * 10**9
 NOBODY = (0, 0)
 
 
-def _record(time: int, objects: tuple[int, ...] = (A,), digest: bytes = b"d") -> Candidate:
-    return method(LogicalTimestamp(time, 0, 1, digest * 32), objects, (ZERO.lt,) * len(objects))
-
-
 def _barred(time: int, obj: int = A) -> Candidate:
-    return barrier(LogicalTimestamp(time, 1, 2, b"b" * 32), (obj,), (ZERO.lt,))
+    return barrier_at(time, obj, client=2, digest=b"b")
 
 
 THIRD = start_after(start_after(start_after(0, 1.0), 2.0), 3.0)
 
-ONE, TWO = _record(1), _record(2)
+ONE, TWO = method_at(1, A), method_at(2, A)
 
 
 class Begun:
@@ -198,7 +187,7 @@ def test_a_server_begins_few_lives_in_a_while() -> None:
 def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
     keys = {s: bytes([s]) * 32 for s in range(3)}
     own, other = Authenticator(0, keys), Authenticator(1, {0: keys[1], 1: keys[0], 2: keys[2]})
-    history = ReplicaHistory((ZERO, ONE))
+    history = history_of(ZERO, ONE)
     before = own.tags(A, history).vector[16:32]
     assert other.valid(0, A, history, before)
     other.begin_lives((0, 0, 7))
@@ -215,17 +204,17 @@ def test_macs_hold_among_those_who_know_of_the_same_lives() -> None:
 def test_what_a_repairable_set_holds_is_taken_over() -> None:
     begun = Begun()
     begun.learn()
-    begun.shown([*_alike(ReplicaHistory((ZERO, ONE)), 4), {}])
+    begun.shown([*_alike(history_of(ZERO, ONE), 4), {}])
     assert begun.beginning.knows(A)
-    assert begun.store.history(A) == ReplicaHistory((ZERO, ONE))
+    assert begun.store.history(A) == history_of(ZERO, ONE)
     assert dict(begun.store.open(A, ONE.lt).scan()) == {b"at": ONE.lt.pack()}
     assert begun.beginning.stage is Stage.WHOLE
 
 
 def _with_barrier() -> list[dict[int, ReplicaHistory]]:
     """What ten others show of whom eight have ONE, and five of these a barrier after it."""
-    one = ReplicaHistory((ZERO, ONE))
-    return [*_alike(ReplicaHistory((ZERO, ONE, _barred(5))), 5), *_alike(one, 3), *_alike(ZERO_HISTORY, 2)]
+    one = history_of(ZERO, ONE)
+    return [*_alike(history_of(ZERO, ONE, _barred(5)), 5), *_alike(one, 3), *_alike(ZERO_HISTORY, 2)]
 
 
 def test_nothing_is_taken_over_that_a_repairable_set_has_passed() -> None:
@@ -234,8 +223,8 @@ def test_nothing_is_taken_over_that_a_repairable_set_has_passed() -> None:
     begun.learn()
     begun.shown(_with_barrier())
     assert not begun.beginning.knows(A)
-    begun.shown(_alike(ReplicaHistory((ONE, _record(6))), 10))
-    assert begun.store.history(A).latest == _record(6)
+    begun.shown(_alike(history_of(ONE, method_at(6, A)), 10))
+    assert begun.store.history(A).latest == method_at(6, A)
 
 
 def test_what_is_shown_no_more_is_not_waited_for() -> None:
@@ -244,7 +233,7 @@ def test_what_is_shown_no_more_is_not_waited_for() -> None:
     begun.learn()
     begun.shown(_with_barrier())
     assert not begun.beginning.knows(A)
-    begun.shown([*_alike(ReplicaHistory((ZERO, ONE)), 8), *_alike(ZERO_HISTORY, 2)])
+    begun.shown([*_alike(history_of(ZERO, ONE), 8), *_alike(ZERO_HISTORY, 2)])
     assert begun.store.history(A).latest == ONE
 
 
@@ -252,7 +241,7 @@ def test_what_fewer_hold_is_not_taken_over() -> None:
     """No two of three rivals are established, and each may be what others go on with."""
     begun = Begun()
     begun.learn()
-    rivals = [ReplicaHistory((ZERO, _record(1, digest=digest))) for digest in (b"x", b"y")]
+    rivals = [history_of(ZERO, method_at(1, A, digest=digest)) for digest in (b"x", b"y")]
     begun.shown([*_alike(rivals[0], 2), *_alike(rivals[1], 2), {}])
     assert not begun.beginning.knows(A)
 
@@ -261,28 +250,28 @@ def test_a_barrier_is_not_taken_over_with_a_version_that_others_have_passed() ->
     """Four others have accepted TWO, which may be established with what this server had accepted; all have ONE."""
     begun = Begun()
     begun.learn()
-    begun.shown([*_alike(ReplicaHistory((ONE, TWO, _barred(3))), 4), *_alike(ReplicaHistory((ONE, _barred(3))), 1)])
+    begun.shown([*_alike(history_of(ONE, TWO, _barred(3)), 4), *_alike(history_of(ONE, _barred(3)), 1)])
     assert not begun.beginning.knows(A)
     begun = Begun()
     begun.learn()
-    begun.shown([*_alike(ReplicaHistory((ONE, TWO, _barred(3))), 4), *_alike(ReplicaHistory((TWO, _barred(3))), 1)])
-    assert begun.store.history(A) == ReplicaHistory((TWO, _barred(3)))
+    begun.shown([*_alike(history_of(ONE, TWO, _barred(3)), 4), *_alike(history_of(TWO, _barred(3)), 1)])
+    assert begun.store.history(A) == history_of(TWO, _barred(3))
 
 
 def test_a_history_that_one_server_shows_is_not_believed() -> None:
     """What it is based on may be made up."""
     begun = Begun(threshold(2))
     begun.learn()
-    made_up = ReplicaHistory((_record(1, digest=b"l"), TWO))
-    honest, older = ReplicaHistory((ONE, TWO)), _alike(ReplicaHistory((ONE,)), 5)
-    begun.shown([*_alike(made_up, 2), *_alike(honest, 2), {A: ReplicaHistory((TWO, _barred(9)))}, *older])
+    made_up = history_of(method_at(1, A, digest=b"l"), TWO)
+    honest, older = history_of(ONE, TWO), _alike(history_of(ONE), 5)
+    begun.shown([*_alike(made_up, 2), *_alike(honest, 2), {A: history_of(TWO, _barred(9))}, *older])
     assert not begun.beginning.knows(A)
     begun.shown([*_alike(made_up, 2), *_alike(honest, 3), *older])
-    assert begun.store.history(A) == ReplicaHistory((ONE, TWO))
+    assert begun.store.history(A) == history_of(ONE, TWO)
     begun = Begun(threshold(2))
     begun.learn()
-    begun.shown([*_alike(made_up, 2), *_alike(ReplicaHistory((TWO, _record(3))), 8)])
-    assert begun.store.history(A).latest == _record(3)
+    begun.shown([*_alike(made_up, 2), *_alike(history_of(TWO, method_at(3, A)), 8)])
+    assert begun.store.history(A).latest == method_at(3, A)
 
 
 def test_an_object_that_a_server_does_without_is_no_new_one() -> None:
@@ -301,12 +290,12 @@ def test_objects_of_one_record_are_taken_over_together() -> None:
     """B was learnt before the record was made: this server must not have accepted it on A alone."""
     begun = Begun()
     begun.learn()
-    before = _record(1, (B,))
-    joint = method(LogicalTimestamp(4, 0, 1, b"j" * 32), (A, B), (ZERO.lt, before.lt))
+    before = method_at(1, B)
+    joint = method(timestamp(4, digest=b"j"), (A, B), (ZERO.lt, before.lt))
     begun.store.add_version(B, before.lt, ZERO.lt, {}, b"")
-    begun.store.take_over(B, ReplicaHistory((before,)))
-    with_joint = {A: ReplicaHistory((ZERO, joint)), B: ReplicaHistory((before, joint))}
-    without = {B: ReplicaHistory((before,))}
+    begun.store.take_over(B, history_of(before))
+    with_joint = {A: history_of(ZERO, joint), B: history_of(before, joint)}
+    without = {B: history_of(before)}
     begun.shown([with_joint] * 3 + [without] * 2)
     assert begun.store.history(A).latest == begun.store.history(B).latest == joint
 
@@ -315,8 +304,8 @@ def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
     """Four of five hold what made it.  Had that lost on B, which has gone on, no repairable set would hold it on A."""
     begun = Begun()
     begun.learn()
-    made = ReplicaHistory((ZERO, _record(4, (A, B))))
-    gone_on = ReplicaHistory((_record(5, (B,)), _record(6, (B,))))
+    made = history_of(ZERO, method_at(4, A, B))
+    gone_on = history_of(method_at(5, B), method_at(6, B))
     for _ in range(2):  # that B had gone on has to be known before the others say what they hold of A
         assert not begun.beginning.knows(A)
         begun.shown([{A: made, B: gone_on}] * 4 + [{B: gone_on}])
@@ -327,7 +316,7 @@ def test_a_file_is_learnt_whose_directory_has_gone_on() -> None:
 def test_what_is_learnt_is_known_after_a_restart() -> None:
     begun = Begun()
     begun.learn()
-    begun.shown([*_alike(ReplicaHistory((ZERO, ONE)), 4), {}])
+    begun.shown([*_alike(history_of(ZERO, ONE), 4), {}])
     begun.store.commit()
     again = Begun(rows=begun.rows)
     mine = begun.life

@@ -6,27 +6,24 @@ from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.repair_plan import Identity, Inline, NeedObjects, Plan, Planner, Ready, Repair
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
-from qunfs.protocol.model.history import ZERO, Candidate, Kind, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.scripted import CREDENTIALS, A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.records import barrier_at, method_at
 
 Q = threshold(1)
 Histories = Mapping[int, Sequence[tuple[Candidate, ...]]]
 """Per object the history of each server, from 0 on."""
 
 
-def _lt(time: int, is_barrier: int = 0, digest: bytes = b"d") -> LogicalTimestamp:
-    return LogicalTimestamp(time, is_barrier, 1, digest * 32)
-
-
-ONE = {obj: method(_lt(1), (obj,), (ZERO.lt,)) for obj in (A, B)}
-FIVE = method(_lt(5), (B,), (ZERO.lt,))
-JOINT = method(_lt(2), (A, B), (ZERO.lt, ZERO.lt))
-RIVAL = method(_lt(3), (B,), (ZERO.lt,))
-BAR = {obj: barrier(_lt(7, 1), (obj,), (ZERO.lt,)) for obj in (A, B)}
+ONE = {obj: method_at(1, obj) for obj in (A, B)}
+FIVE = method_at(5, B)
+JOINT = method_at(2, A, B)
+RIVAL = method_at(3, B)
+BAR = {obj: barrier_at(7, obj) for obj in (A, B)}
 
 
 def _planner(histories: Histories) -> Planner:
@@ -158,7 +155,7 @@ def test_a_liar_on_top_is_left_out() -> None:
 
 def test_a_barrier_is_above_all_that_is_shown() -> None:
     """Views without the later barrier call for one as well, which the server that has it would refuse."""
-    early, late = (barrier(_lt(time, 1), (A,), (ZERO.lt,)) for time in (7, 20))
+    early, late = (barrier_at(time, A) for time in (7, 20))
     shown = {A: [(ZERO, ONE[A], early), (ZERO, ONE[A], late), (ZERO, ONE[A]), (ZERO, ONE[A]), (ZERO,), (ZERO,)]}
     plan = _plan(shown, (A,), 2)
     assert isinstance(plan, Repair)

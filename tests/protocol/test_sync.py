@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, method
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
@@ -12,10 +12,11 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, GIVE_UP_S, Finished, Rows, Synchroniser, answer_sync
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.support.records import history_of, timestamp
 
 OBJ = 7
 OTHER, THIRD = 8, 9
-TARGET = LogicalTimestamp(3, 0, 1, b"t" * 32)
+TARGET = timestamp(3, digest=b"t")
 RECORD = method(TARGET, (OBJ,), (ZERO.lt,))
 STATE = {bytes([key]): bytes(20) for key in range(1, 9)}
 SMALL = replace(DEFAULT_LIMITS, sync_chunk_bytes=40)
@@ -105,10 +106,10 @@ def test_a_late_reply_to_one_question_is_no_vote_on_the_next(sync: Synchroniser,
 
 
 def test_hosts_without_the_asker_s_version_send_all(sync: Synchroniser, store: VersionStore) -> None:
-    mine = LogicalTimestamp(1, 0, 1, b"m" * 32)
+    mine = timestamp(1, digest=b"m")
     store.add_version(OBJ, mine, ZERO_TIMESTAMP, {b"old": b"row"}, b"")
     from_mine = method(mine, (OBJ,), (ZERO.lt,))
-    store.set_history(OBJ, type(store.history(OBJ))((ZERO, from_mine)))
+    store.set_history(OBJ, history_of(ZERO, from_mine))
     sync.want_version(OBJ, TARGET, 0b1110, b"", 0.0)
     finished = _run(sync, _host())
     assert finished is not None
@@ -240,11 +241,11 @@ def test_a_state_of_any_size_comes_through_little_memory(store: VersionStore) ->
 def test_a_difference_too_large_for_memory_comes_as_a_whole_state(store: VersionStore) -> None:
     """And the version that the asker had stays what it was."""
     sync = Synchroniser(0, threshold(1), store, TIGHT)
-    mine = LogicalTimestamp(1, 0, 1, b"m" * 32)
+    mine = timestamp(1, digest=b"m")
     host = _host()
     for held in (store, host):
         held.add_version(OBJ, mine, ZERO_TIMESTAMP, {b"old": b"row", b"\x01": STATE[b"\x01"]}, b"")
-    store.set_history(OBJ, type(store.history(OBJ))((ZERO, method(mine, (OBJ,), (ZERO.lt,)))))
+    store.set_history(OBJ, history_of(ZERO, method(mine, (OBJ,), (ZERO.lt,))))
     sync.want_version(OBJ, TARGET, 0b1110, b"", 0.0)
     finished = _bounded(sync, host, TIGHT.staged_bytes_max)
     assert finished is not None
@@ -286,9 +287,9 @@ def test_a_large_state_that_never_ends_leaves_nothing() -> None:
 
 def test_a_large_state_gives_way_to_a_small_one_without_being_compared(store: VersionStore) -> None:
     """A directory was emptied while this replica was down, and its peers have forgotten the version that it has."""
-    mine = LogicalTimestamp(1, 0, 1, b"m" * 32)
+    mine = timestamp(1, digest=b"m")
     store.add_version(OBJ, mine, ZERO_TIMESTAMP, STATE, b"")
-    store.set_history(OBJ, type(store.history(OBJ))((method(mine, (OBJ,), (ZERO.lt,)),)))
+    store.set_history(OBJ, history_of(method(mine, (OBJ,), (ZERO.lt,))))
     store.commit()
     host = VersionStore(MemoryRows(), {})
     host.add_version(OBJ, TARGET, ZERO_TIMESTAMP, {b"left": b"1"}, b"")
@@ -299,7 +300,7 @@ def test_a_large_state_gives_way_to_a_small_one_without_being_compared(store: Ve
     assert finished.success
     assert dict(store.open(OBJ, TARGET).scan()) == {b"left": b"1"}
     assert dict(store.open(OBJ, mine).scan()) == STATE
-    store.set_history(OBJ, type(store.history(OBJ))((RECORD,)))
+    store.set_history(OBJ, history_of(RECORD))
     assert max(map(len, store._calls)) < 200
     store.commit()
     assert store.kept(OBJ) == [TARGET, ZERO_TIMESTAMP]

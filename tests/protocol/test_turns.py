@@ -10,17 +10,18 @@ from qunfs.protocol.client.contention import got_on, lost
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.repair_plan import Inline
 from qunfs.protocol.client.update_round import _Adoption, _note_complaints
-from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, ReplicaHistory, barrier
+from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.replica import turns
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.replica.turns import SLOT_S, Turns
 from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, Rival, Site, Worker
+from tests.support.records import barrier_at, history_of
 
 A, B = 500, 501
 START = 1_700_000_000.0
 ROUND_S = 16 * SLOT_S
-BEGUN = barrier(LogicalTimestamp(1, 1, 9, bytes(32)), (FOUGHT_FOR,), (ZERO.lt,))
+BEGUN = barrier_at(1, FOUGHT_FOR, client=9)
 
 
 def _served(contenders: list[int], seconds: float) -> list[tuple[float, int]]:
@@ -119,7 +120,7 @@ def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
 
     replica.step(Origin(False, first, 1), AskTurns((FOUGHT_FOR,), True).pack(0), until, wall_ns)
     for other in site.replicas:
-        other.store.set_history(FOUGHT_FOR, ReplicaHistory((ZERO, BEGUN)))
+        other.store.set_history(FOUGHT_FOR, history_of(ZERO, BEGUN))
     assert [answers(second, until + 0.002) for _ in range(40)] == [1] * 16 + [0] * 24
     assert answers(first, until + 0.002) == 1
     assert not replica.patience.lost

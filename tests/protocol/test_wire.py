@@ -13,15 +13,7 @@ from qunfs.protocol.model import operation
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.classify import OUTLINE, SHOWN, Request, _digest
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.history import (
-    ZERO,
-    ZERO_HISTORY,
-    Kind,
-    LogicalTimestamp,
-    ObjectHistorySet,
-    ReplicaHistory,
-    method,
-)
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     BODY_HEADER,
@@ -59,12 +51,13 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import Code, Credentials, Operation, parse_operation_untrusted
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from tests.protocol.scripted import altered
+from tests.support.records import history_of, timestamp
 
 N = 6
 A, B = 500, 501
-LT = LogicalTimestamp(3, 0, 2, b"d" * 32)
+LT = timestamp(3, client=2)
 RECORD = method(LT, (A, B), (ZERO.lt, ZERO.lt))
-HISTORY = ReplicaHistory((ZERO, RECORD))
+HISTORY = history_of(ZERO, RECORD)
 VECTOR = bytes(range(N)) * MAC_BYTES
 OPERATION = Operation((A, B), ("ledger",) * 2, "ledger.append", 1, b"\xc0", Credentials(1, 2, (3,)), 5, A, b"s" * 16, 9)
 VIEWS = (

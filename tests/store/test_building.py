@@ -8,12 +8,13 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import precondition, rule, run_state_machine_as_test
 
-from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.store import large_states as areas
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.store.test_model import GENESIS, OBJECTS, STATE, StoreMachine, differences, net, objects
+from tests.support.records import method_at, timestamp
 
 OBJ = 7
 STATES = ({b"a": b"1", b"b": b"2"}, {b"a": b"3"}, {b"c": b"4", b"d": b"5"}, {b"a": b"6", b"z": b"7"})
@@ -41,7 +42,7 @@ class BuildingMachine(StoreMachine):
 
     @rule(obj=objects, redo=differences, time=st.integers(1, 12))
     def begin(self, obj: int, redo: dict[bytes, bytes | None], time: int) -> None:
-        model, lt = self.models[obj], LogicalTimestamp(time, 0, 1, bytes(32))
+        model, lt = self.models[obj], timestamp(time)
         genesis = model.state(ZERO_TIMESTAMP)
         state = model.states.get(lt) or {k: v for k, v in (genesis | redo).items() if v is not None}
         self.buildings.append((obj, lt, state, self.store.build(obj), net(genesis, state)))
@@ -97,20 +98,16 @@ def test_the_store_agrees_with_plain_copies(kind: str, walks: int, medium_of: An
     )
 
 
-def at(time: int) -> LogicalTimestamp:
-    return LogicalTimestamp(time, 0, 1, bytes(32))
-
-
 def built(store: VersionStore, time: int, state: STATE) -> None:
     building = store.build(OBJ)
     for row in state.items():
         store.extend(building, [row])
         store.checkpoint()
-    store.add_built(OBJ, at(time), building, b"")
+    store.add_built(OBJ, timestamp(time), building, b"")
 
 
 def accept(store: VersionStore, *times: int) -> None:
-    records = [method(at(time), (OBJ,), (ZERO_TIMESTAMP,)) if time else ZERO for time in times]
+    records = [method_at(time, OBJ) if time else ZERO for time in times]
     store.set_history(OBJ, ReplicaHistory(records))
 
 
@@ -131,23 +128,27 @@ def test_a_head_that_was_built_and_a_base_that_was_not() -> None:
     """Both have their state, also for who starts again, until the base has moved on."""
     rows = MemoryRows()
     store = VersionStore(rows, {})
-    store.add_version(OBJ, at(1), ZERO_TIMESTAMP, STATES[0], b"")
+    store.add_version(OBJ, timestamp(1), ZERO_TIMESTAMP, STATES[0], b"")
     accept(store, 0, 1)
     built(store, 5, STATES[1])
     accept(store, 1, 5)
-    store.add_version(OBJ, at(6), at(5), {b"a": None, b"e": b"8"}, b"")
+    store.add_version(OBJ, timestamp(6), timestamp(5), {b"a": None, b"e": b"8"}, b"")
     for _ in range(2):
-        assert dict(store.open(OBJ, at(1)).scan()) == STATES[0]
-        assert dict(store.open(OBJ, at(5)).scan()) == STATES[1]
-        assert dict(store.open(OBJ, at(6)).scan()) == {b"e": b"8"}
-        assert store.difference(OBJ, at(1), at(6), b"", 1 << 20)[0] == [(b"a", None), (b"b", None), (b"e", b"8")]
-        assert store.roll(0, 10)[0] == [(OBJ, at(5), True)]
+        assert dict(store.open(OBJ, timestamp(1)).scan()) == STATES[0]
+        assert dict(store.open(OBJ, timestamp(5)).scan()) == STATES[1]
+        assert dict(store.open(OBJ, timestamp(6)).scan()) == {b"e": b"8"}
+        assert store.difference(OBJ, timestamp(1), timestamp(6), b"", 1 << 20)[0] == [
+            (b"a", None),
+            (b"b", None),
+            (b"e", b"8"),
+        ]
+        assert store.roll(0, 10)[0] == [(OBJ, timestamp(5), True)]
         store.commit()
         store = VersionStore(rows, {})
     accept(store, 1)
-    assert dict(store.open(OBJ, at(1)).scan()) == STATES[0]
+    assert dict(store.open(OBJ, timestamp(1)).scan()) == STATES[0]
     accept(store, 5, 6)
-    assert store.kept(OBJ) == [at(6), at(5), ZERO_TIMESTAMP]
+    assert store.kept(OBJ) == [timestamp(6), timestamp(5), ZERO_TIMESTAMP]
     store.checkpoint()
     store.checkpoint()
     assert [key for key, _ in rows.scan(b"r", b"t")] == [b"s" + (1).to_bytes(8, "big") + b"e"]
@@ -160,13 +161,13 @@ def test_what_is_fetched_in_vain_does_not_pile_up() -> None:
         built(store, time, STATES[time % 4])
     assert len(store.kept(OBJ)) <= 4
     accept(store, 0, 19)
-    assert dict(store.open(OBJ, at(19)).scan()) == STATES[3]
+    assert dict(store.open(OBJ, timestamp(19)).scan()) == STATES[3]
 
 
 def test_a_directory_of_an_object_with_a_genesis(tmp_path: Path) -> None:
     store = VersionStore(MemoryRows(), GENESIS)
     building = store.build(1)
     store.extend(building, [(b"a", None), (b"z", b"1")])
-    store.add_built(1, at(3), building, b"")
-    assert dict(store.open(1, at(3)).scan()) == {b"c": b"genesis", b"z": b"1"}
+    store.add_built(1, timestamp(3), building, b"")
+    assert dict(store.open(1, timestamp(3)).scan()) == {b"c": b"genesis", b"z": b"1"}
     assert dict(store.open(1, ZERO_TIMESTAMP).scan()) == GENESIS[1]

@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, method
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.store.interface import MemoryRows, Rows
 from qunfs.protocol.store.versions import VersionStore
 from server.disk_rows import DiskRows
 from tests.store.test_disk_rows import killed_at
+from tests.support.records import history_of, method_at, timestamp
 
 pytestmark = pytest.mark.pure  # steps of the log are replaced, which compiled code does not see
 
@@ -31,10 +32,6 @@ def store_on(rows: Rows) -> VersionStore:
     return VersionStore(rows, GENESIS, LIMITS)
 
 
-def at(time: int, client: int = 1) -> LogicalTimestamp:
-    return LogicalTimestamp(time, 0, client, bytes(32))
-
-
 def commit_one(store: VersionStore, number: int) -> None:
     """An update of two objects, of which one is changed each time; now and then a contender, and one that wins."""
     objects = (HOT, OBJECTS + number % 4)
@@ -45,13 +42,13 @@ def commit_one(store: VersionStore, number: int) -> None:
         view.put(b"row %d" % (number % 3), bytes(1 if number % 5 else 6_000))
         view.delete(b"row %d" % (number % 2))
         view.delete(b"mode")
-        store.add_version(obj, at(number), last.lt, view, b"%d" % number)
-        store.set_history(obj, ReplicaHistory((last, method(at(number), objects, (ZERO_TIMESTAMP,) * 2))))
+        store.add_version(obj, timestamp(number), last.lt, view, b"%d" % number)
+        store.set_history(obj, history_of(last, method(timestamp(number), objects, (ZERO_TIMESTAMP,) * 2)))
     if number % 3 == 0:
-        contender = method(at(number, 2), (HOT,), (ZERO_TIMESTAMP,))
+        contender = method_at(number, HOT, client=2)
         store.add_version(HOT, contender.lt, store.kept(HOT)[1], {b"contended": b"%d" % number}, b"")
         if number % 2 == 0:
-            store.set_history(HOT, ReplicaHistory((store.history(HOT).base, contender)))
+            store.set_history(HOT, history_of(store.history(HOT).base, contender))
     store.commit()
 
 

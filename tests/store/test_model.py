@@ -26,11 +26,11 @@ from qunfs.protocol.model.history import (
     Candidate,
     LogicalTimestamp,
     ReplicaHistory,
-    barrier,
     method,
 )
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.store.versions import VersionStore
+from tests.support.records import barrier_at, timestamp
 
 KEPT = 3
 OBJECTS = (1, 7, 2**64 - 1)
@@ -104,7 +104,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(obj=objects, redos=st.lists(differences, min_size=1, max_size=6), data=st.data())
     def add_versions(self, obj: int, redos: list[dict[bytes, bytes | None]], data: st.DataObject) -> None:
         for redo in redos:
-            lt = LogicalTimestamp(data.draw(st.integers(1, 12)), 0, data.draw(st.integers(1, 2)), bytes(32))
+            lt = timestamp(data.draw(st.integers(1, 12)), client=data.draw(st.integers(1, 2)))
             self.add_version(obj, lt, data.draw(st.sampled_from(self.models[obj].kept())), redo)
 
     def add_version(
@@ -136,7 +136,7 @@ class StoreMachine(RuleBasedStateMachine):
         """The way it goes when nobody contends."""
         model = self.models[obj]
         head = model.history.head
-        lt = LogicalTimestamp(max(model.held).time + 1, 0, 1, bytes(32))
+        lt = timestamp(max(model.held).time + 1)
         if lt in model.states:
             return
         view = self.store.open(obj, head.lt)
@@ -185,7 +185,7 @@ class StoreMachine(RuleBasedStateMachine):
         return ZERO if lt == ZERO_TIMESTAMP else method(lt, (obj,), (ZERO_TIMESTAMP,))
 
     def barrier(self, obj: int, time: int) -> Candidate:
-        return barrier(LogicalTimestamp(time + 1000, 1, 1, bytes(32)), (obj,), (ZERO_TIMESTAMP,))
+        return barrier_at(time + 1000, obj)
 
     @invariant()
     @precondition(lambda self: hasattr(self, "store"))

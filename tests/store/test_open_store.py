@@ -8,13 +8,14 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import StorageError
-from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
 from qunfs.protocol.store.versions import VersionStore
 from server.store import ReplicaStore, open_store
+from tests.support.records import history_of, timestamp
 
 GENESIS = {1: {b"mode": b"0755"}}
-LT = LogicalTimestamp(1, 0, 1, bytes(32))
-HISTORY = ReplicaHistory((ZERO, method(LT, (7,), (ZERO_TIMESTAMP,))))
+LT = timestamp(1)
+HISTORY = history_of(ZERO, method(LT, (7,), (ZERO_TIMESTAMP,)))
 
 KILLED = """
 import os, signal, sys

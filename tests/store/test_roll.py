@@ -2,26 +2,23 @@
 
 import pytest
 
-from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, method
 from qunfs.protocol.model.messages import Listed
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.support.records import history_of, timestamp
 
 ROOT = 1
 GENESIS = {ROOT: {b"mode": b"0755"}}
 LAST = 2**64 - 1
 
 
-def at(time: int) -> LogicalTimestamp:
-    return LogicalTimestamp(time, 0, 1, bytes(32))
-
-
 def make(store: VersionStore, obj: int, time: int = 1, **rows: bytes | None) -> None:
     """One more version of an object, whose key ``protocol`` methods do not see."""
     parent = store.history(obj).head.lt
     redo = {b"\x00" + key.encode() if key == "protocol" else key.encode(): value for key, value in rows.items()}
-    store.add_version(obj, at(time), parent, redo, b"")
-    store.set_history(obj, ReplicaHistory([method(at(time), (obj,), (parent,))]))
+    store.add_version(obj, timestamp(time), parent, redo, b"")
+    store.set_history(obj, history_of(method(timestamp(time), (obj,), (parent,))))
 
 
 def test_objects_are_listed_in_order_wherever_they_lie() -> None:
@@ -36,11 +33,11 @@ def test_objects_are_listed_in_order_wherever_they_lie() -> None:
     expected = [(ROOT, 1), (5, 2), (7, 1), (9, 1), (LAST, 1)]
     for _ in range(2):
         listed, more = store.roll(0, 10)
-        assert listed == [Listed(obj, at(time), True) for obj, time in expected]
+        assert listed == [Listed(obj, timestamp(time), True) for obj, time in expected]
         assert not more
         store.checkpoint()
     assert VersionStore(rows, GENESIS).roll(0, 10) == (listed, False)
-    assert store.roll(LAST - 1, 10) == ([Listed(LAST, at(1), True)], False)
+    assert store.roll(LAST - 1, 10) == ([Listed(LAST, timestamp(1), True)], False)
 
 
 @pytest.mark.parametrize("most", [1, 2, 3, 5, 6])
@@ -69,13 +66,13 @@ def test_an_object_without_a_state_that_methods_see_is_not_present() -> None:
         store.checkpoint()
     make(store, 5, 2, a=None)
     for _ in range(2):
-        assert store.roll(0, 9)[0] == [Listed(5, at(2), False), Listed(6, at(1), False)]
+        assert store.roll(0, 9)[0] == [Listed(5, timestamp(2), False), Listed(6, timestamp(1), False)]
         store.checkpoint()
 
 
 def test_a_version_that_nothing_was_accepted_on_yet_is_no_version() -> None:
     store = VersionStore(MemoryRows(), GENESIS)
-    store.add_version(5, at(1), ZERO_TIMESTAMP, {b"a": b"1"}, b"")
+    store.add_version(5, timestamp(1), ZERO_TIMESTAMP, {b"a": b"1"}, b"")
     for _ in range(2):
         assert store.roll(0, 9) == ([Listed(5, ZERO_TIMESTAMP, False)], False)
         store.checkpoint()

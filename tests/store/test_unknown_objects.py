@@ -3,12 +3,13 @@
 import pytest
 
 from qunfs.protocol.model.errors import VersionMissing
-from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, method
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.support.records import history_of, timestamp
 
 FIRST = 1 << 40
-LT = LogicalTimestamp(1, 0, 1, bytes(32))
+LT = timestamp(1)
 
 
 @pytest.fixture
@@ -41,7 +42,7 @@ def test_an_unknown_object_can_be_made_while_others_are_asked_for(store: Version
     store.add_version(FIRST, LT, ZERO_TIMESTAMP, state, b"done")
     for obj in range(FIRST + 1, FIRST + 1000):
         ask(store, obj)
-    store.set_history(FIRST, ReplicaHistory((*ZERO_HISTORY.records, method(LT, (FIRST,), (ZERO_TIMESTAMP,)))))
+    store.set_history(FIRST, history_of(*ZERO_HISTORY.records, method(LT, (FIRST,), (ZERO_TIMESTAMP,))))
     store.commit()
     assert dict(store.open(FIRST, LT).scan()) == {b"a": b"1"}
     assert store.answer(FIRST, LT) == b"done"
