@@ -46,6 +46,8 @@ COMPLAINT_EVERY_S: Final = 10.0
 """How often the log says what a peer does wrong: it can call again at once, and the log is on a disk."""
 REPLY_BYTES_AT_ONCE: Final = 8 << 20
 """Replies beyond this leave before the rest of a wake-up is looked at: short questions can have long answers."""
+_DAMAGED_NAMED: Final = 5
+"""How many damaged objects the log names."""
 
 _STILL_TAKEN: Final = {
     Room.SHORT: "asks clients to make nothing new",
@@ -54,13 +56,13 @@ _STILL_TAKEN: Final = {
 }
 
 SHUNNED_S: Final = 60.0
-"""How long nothing is taken of whoever sent what the replica stumbled over: all servers may, and have to start anew."""
+"""How long a peer is refused after its message crashed the replica: it could otherwise keep all servers restarting."""
 
 ReplicaFactory = Callable[..., Replica]
 
 
 class Stumbled(QunfsError):
-    """The replica met something that it was not made for, which nobody should be able to send."""
+    """A peer's message caused an unexpected exception in the replica, which is a bug."""
 
     def __init__(self, peer: Peer) -> None:
         super().__init__(f"something that {peer} has sent was not thought of")
@@ -79,7 +81,7 @@ class Service:
         factory: ReplicaFactory,
         shunned: Mapping[Peer, float] = MappingProxyType({}),
     ) -> None:
-        """``shunned``: until when, by the monotonic clock, nothing is taken of some."""
+        """``shunned``: until when, by the monotonic clock, certain peers are refused."""
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
         self._shunned = shunned
         self._turns = Turns(self)
@@ -218,7 +220,7 @@ class Service:
         self._cluster = new
 
     def _give_word(self, refused: str | None = None) -> None:
-        """Tell who may have sent SIGHUP what came of it."""
+        """Report the outcome of a reload to whoever sent SIGHUP."""
         try:
             give_word(self._cluster, self._server, Word(os.getpid(), self._reads, self._cluster.version, refused))
         except OSError as error:
@@ -227,7 +229,7 @@ class Service:
     # ---- time
 
     def _mark_time(self) -> None:
-        """Have a copy of the data that is put back later known for one, and write what was noted of others' data."""
+        """Let the others recognise a restored backup as outdated, and write what was noted about their data."""
         now = time.monotonic()
         if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
             self._marked = now
@@ -327,8 +329,8 @@ class Service:
             "then rebuild it from them: %s (objects %s%s)",
             len(damaged),
             _rebuild(self._cluster, self._server),
-            ", ".join([f"{obj:016x}" for obj in damaged[:5]]),
-            " and more" if len(damaged) > 5 else "",
+            ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
+            " and more" if len(damaged) > _DAMAGED_NAMED else "",
         )
 
     def _put_off(self, clients: set[int]) -> None:

@@ -21,8 +21,7 @@ from qunfs.protocol.model.history import (
     barrier,
 )
 from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, threshold
-from qunfs.protocol.replica.acceptance import accept
-from qunfs.protocol.replica.state_machine import _is_current
+from qunfs.protocol.replica.acceptance import accept, is_current
 from tests.support.records import view_of
 
 SIZES: Final = ((1, 1), (1, 2), (1, 3), (2, 2), (0, 2), (2, 3))
@@ -93,7 +92,7 @@ class World:
         found = []
         for number, server in enumerate(self.servers):
             own = [server.history(obj) for obj in record.objects]
-            if _is_current(record, own) and not any(record in history for history in own):
+            if is_current(record, own) and not any(record in history for history in own):
                 found.append(number)
         return found
 

@@ -1,4 +1,4 @@
-"""Who may ask a replica for what: rights, credentials, client clocks and rates (DESIGN section 6).
+"""Who may ask a replica for what: rights, credentials, client clocks and rates (docs/protocol.md, "Smaller rules").
 
 Admission accepts or refuses and never alters a request: replicas that altered differently would diverge.
 """
@@ -11,8 +11,14 @@ from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.operation import Operation
 
 _REPAIRS_PER_SECOND: Final = 50.0
-"""Repairs that a read-only client may ask for per object: its reads need few, its mischief no more."""
+"""Repairs that a read-only client may ask for per object: enough for its reads, too few to do harm."""
 _BUCKETS_KEPT: Final = 65_536
+ANY_OBJECT: Final = 0
+"""In place of an object, for a rate that is per client only."""
+IMPATIENT_COST: Final = 5.0
+"""What :class:`Patience` charges, in wasted questions, for a request of a client that was told to wait."""
+USELESS_COST: Final = 10.0
+"""The same for a request that no correct client sends."""
 
 
 class Squash(Enum):
@@ -63,6 +69,11 @@ def credentials_refusal(rights: Rights, operation: Operation) -> str | None:
     return None
 
 
+def can_be_remembered(operation: Operation) -> bool:
+    """Whether an update has what it needs to run exactly once: a home object and a sequence number."""
+    return operation.home != 0 and operation.sequence != 0
+
+
 def in_time(operation: Operation, wall_ns: int, limits: Limits) -> bool:
     """Whether the client's clock is close enough to the replica's."""
     return abs(operation.client_time - wall_ns) <= limits.client_time_window_ns
@@ -71,26 +82,26 @@ def in_time(operation: Operation, wall_ns: int, limits: Limits) -> bool:
 def may_list(rights: Rights | None) -> bool:
     """Whether a client may ask which objects there are.
 
-    Only who may act for the superuser: ids are what others must have looked up in directories that they may search.
+    It must be allowed to act for root: other clients learn ids only from directories that they may search.
     """
     return rights is not None and rights.squash is _NO_SQUASH and rights.uids[0] == 0 and rights.gids[0] == 0
 
 
 class Patience:
-    """Which clients ask for so much in vain that it is best not to read what they send for a while."""
+    """Finds the clients that waste so much work that their connections are best left unread for a while."""
 
     def __init__(self, per_second: float) -> None:
         self._per_second, self._rate = per_second, RepairRate(per_second)
         self.lost: set[int] = set()
-        """For whoever carries the messages, who empties it."""
+        """Those clients; the driver empties it."""
 
     def try_with(self, client: int, questions: float, now: float) -> None:
-        """A client has asked as much as so many questions, and it came to nothing."""
-        if self._rate.is_spent(client, 0, now):
+        """Charge a client for wasted work, measured in questions."""
+        if self._rate.is_spent(client, ANY_OBJECT, now):
             self.lost.add(client)
-            self._rate.charge(client, 0, self._per_second, now)  # so that it is lost again soon if it goes on
+            self._rate.charge(client, ANY_OBJECT, self._per_second, now)  # so that it is soon lost again
         else:
-            self._rate.charge(client, 0, questions, now)
+            self._rate.charge(client, ANY_OBJECT, questions, now)
 
 
 class RepairRate:
@@ -112,7 +123,7 @@ class RepairRate:
         return allowed
 
     def is_spent(self, client: int, obj: int, now: float) -> bool:
-        """Whether there is no token; it is not worth while to look at what needs one."""
+        """Whether the bucket is empty; takes no token."""
         tokens, since = self._buckets.get((client, obj), (self._per_second, now))
         return tokens + (now - since) * self._per_second < 1.0
 
@@ -122,7 +133,7 @@ class RepairRate:
         return tokens + (now - since) * self._per_second < 0.0
 
     def charge(self, client: int, obj: int, tokens: float, now: float) -> None:
-        """Take more tokens for what has been allowed, whether there are any or not: it cost more than most."""
+        """Take extra tokens for a request that turned out costly, going into debt if need be."""
         most = self._per_second
         left, since = self._buckets.get((client, obj), (most, now))
         left = min(most, left + (now - since) * most)

@@ -13,9 +13,9 @@ _LATE_S: Final = 1.0
 """A clock whose reading took longer says too little."""
 _AGREED_S: Final = 0.002
 _CHECKED_EVERY_S: Final = 1.0
-"""So often the others are read when they agree; else whenever there has been time for their replies."""
+"""How often the other clocks are read while they agree; otherwise as soon as they have replied."""
 _AGAIN_S: Final = 10.0
-"""After so long a server is asked again that could not be reached."""
+"""How long an unreachable server is left alone."""
 _NUMBERS: Final = 1 << 32
 
 
@@ -25,7 +25,7 @@ class CommonClock:
     def __init__(self, server: int, quorums: QuorumSystem) -> None:
         self._server, self._quorums = server, quorums
         self._ahead: float | None = None
-        """Of the monotonic clock, in seconds; so are all other clocks here."""
+        """Seconds ahead of the monotonic clock; the other servers' clocks are kept in the same way."""
         self._others: dict[int, float] = {}
         """By server, since the last move."""
         self._unreachable: dict[int, float] = {}
@@ -55,7 +55,7 @@ class CommonClock:
         return [s for s in range(self._quorums.n) if s != self._server and self._unreachable.get(s, now) <= now]
 
     def number(self, now: float) -> int:
-        """That of a question asked now: a reply repeats it and so says how long it took."""
+        """The number for a question asked now: the reply repeats it, which shows how long it took."""
         return int(now * 1e6) % _NUMBERS
 
     def told(self, server: int, number: int, time_us: int, now: float) -> None:

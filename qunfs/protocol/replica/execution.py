@@ -1,4 +1,4 @@
-"""Running a method on object versions, exactly once (DESIGN: "Exactly once"; paper section 3.5, repeated requests).
+"""Running a method on object versions, exactly once (docs/protocol.md, "Exactly once"; paper section 3.5).
 
 The home object's state remembers, per client, its last sessions with the last sequence and answer of each, so that an
 operation which took effect is answered and not run again, whatever repaired it forward.  The first update of an object
@@ -13,12 +13,24 @@ import msgpack
 
 from qunfs.protocol.model.errors import StorageError, VersionMissing
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.operation import TYPE_KEY, Code, Context, Method, MethodFailed, ObjectView, Operation
+from qunfs.protocol.model.operation import (
+    NO_ARGUMENT,
+    SESSION_BYTES,
+    TYPE_KEY,
+    Code,
+    Context,
+    Method,
+    MethodFailed,
+    ObjectView,
+    Operation,
+)
 from qunfs.protocol.store.interface import Overlay
 
 _DUPLICATES: Final = b"\x00d"
 _CLIENT: Final = struct.Struct(">I")
 _ENTRY: Final = struct.Struct(">QQ")
+"""Sequence number and logical time of a session's last update; its answer follows."""
+_AFTER_ALL_SESSIONS: Final = b"\xff" * (SESSION_BYTES + 1)
 
 
 class Execution:
@@ -41,7 +53,6 @@ _OK: Final = Code.OK
 _FAILED: Final = Code.FAILED
 _WRONG_TYPE: Final = Execution(Code.WRONG_TYPE, b"", effective=False)
 _ANSWER_MAX: Final = DEFAULT_LIMITS.answer_bytes_max
-_NIL: Final = b"\xc0"
 _unpack: Final = msgpack.unpackb
 
 
@@ -60,14 +71,12 @@ def run_update(
     ``time`` is the logical time of the version to be made: it orders the sessions in the duplicate cache.
     """
     home = views[operation.home]
-    key = _DUPLICATES + _CLIENT.pack(client) + operation.session
+    key = _session_key(client, operation.session)
     entry = home.get(key)
     if entry is not None:
-        sequence = _ENTRY.unpack_from(entry)[0]
-        if sequence == operation.sequence:
-            return Execution(Code.OK, entry[_ENTRY.size :], effective=False)
-        if sequence > operation.sequence:
-            return Execution(Code.STALE, b"", effective=False)
+        remembered = _remembered(entry, operation.sequence)
+        if remembered is not None:
+            return remembered
     untyped = _untyped(operation, views)
     if untyped is None:
         return _WRONG_TYPE
@@ -81,6 +90,21 @@ def run_update(
         _make_room(home, key[: -len(operation.session)], limits.sessions_per_client)
     home.put(key, _ENTRY.pack(operation.sequence, time) + execution.answer)
     return execution
+
+
+def _session_key(client: int, session: bytes) -> bytes:
+    """Each session of each client has its own entry in the duplicate cache."""
+    return _DUPLICATES + _CLIENT.pack(client) + session
+
+
+def _remembered(entry: bytes, sequence: int) -> Execution | None:
+    """The outcome of an update that its session has already run or overtaken; None for a new one."""
+    last = _ENTRY.unpack_from(entry)[0]
+    if last == sequence:
+        return Execution(Code.OK, entry[_ENTRY.size :], effective=False)
+    if last > sequence:
+        return Execution(Code.STALE, b"", effective=False)
+    return None
 
 
 def _untyped(operation: Operation, views: dict[int, Overlay]) -> list[tuple[Overlay, bytes]] | None:
@@ -99,7 +123,7 @@ def _untyped(operation: Operation, views: dict[int, Overlay]) -> list[tuple[Over
 def _invoke(method: Method, operation: Operation, views: Mapping[int, ObjectView]) -> Execution:
     try:
         packed = operation.argument
-        argument = None if packed == _NIL else _unpack(packed, use_list=False)
+        argument = None if packed == NO_ARGUMENT else _unpack(packed, use_list=False)
         context = Context(operation.objects, argument, operation.credentials, operation.client_time)
         answer = method.body(views, context)
         if isinstance(answer, MethodFailed):
@@ -115,6 +139,12 @@ def _invoke(method: Method, operation: Operation, views: Mapping[int, ObjectView
 
 def _make_room(home: Overlay, prefix: bytes, sessions: int) -> None:
     """Drop the least recent sessions of one client so that one more fits; other clients are untouched."""
-    entries = [(_ENTRY.unpack_from(value)[1], key) for key, value in home.scan(prefix, prefix + b"\xff" * 17)]
-    for _, key in sorted(entries)[: max(0, len(entries) - sessions + 1)]:
+    entries = _oldest_first(home, prefix)
+    for _, key in entries[: max(0, len(entries) - sessions + 1)]:
         home.delete(key)
+
+
+def _oldest_first(home: Overlay, prefix: bytes) -> list[tuple[int, bytes]]:
+    """The sessions under a prefix: when each was last used, and its key."""
+    rows = home.scan(prefix, prefix + _AFTER_ALL_SESSIONS)
+    return sorted([(_ENTRY.unpack_from(value)[1], key) for key, value in rows])

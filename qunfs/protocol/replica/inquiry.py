@@ -5,6 +5,8 @@ from typing import Final
 
 from qunfs.protocol.model.messages import Begin, Recall
 
+NUMBER_MAX: Final = 0xFFFFFFFF
+"""The highest number that a message can carry."""
 ASK_AGAIN_S: Final = 0.25
 """How long another server may take before it is asked again."""
 
@@ -23,7 +25,7 @@ class Inquiry:
 
     def begin_anew(self) -> None:
         """Another question begins."""
-        self._number = (self._number + 1) & 0xFFFFFFFF
+        self._number = (self._number + 1) & NUMBER_MAX
         self._asked.clear()
 
     def ask(

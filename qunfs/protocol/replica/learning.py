@@ -1,7 +1,7 @@
 """Learning anew: a server that has lost what it had accepted takes it over from the others, object by object.
 
-Until it knows an object it is, as far as that object goes, a server that is down.  :mod:`recalled` says what may be
-taken over; docs/protocol.md has the argument.
+Until it knows an object it is, as far as that object goes, a server that is down.  :mod:`learning_rule` says what may
+be taken over; docs/protocol.md has the argument.
 
 Nothing waits here: replies and ticks move it on.
 """
@@ -17,9 +17,16 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
-from qunfs.protocol.replica.acceptance import accept, history_of_sibling, prove_elsewhere
+from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
 from qunfs.protocol.replica.inquiry import ASK_AGAIN_S, Inquiry
-from qunfs.protocol.replica.learning_rule import Found, found_in, history_in, least_time, versions_of
+from qunfs.protocol.replica.learning_rule import (
+    Found,
+    found_in,
+    history_in,
+    least_time,
+    newest_established,
+    versions_of,
+)
 from qunfs.protocol.store.interface import StoreView
 
 PAGE: Final = 256
@@ -34,11 +41,11 @@ WHOLE: Final = -1
 _AFTER_UNSETTLED_S: Final = 0.5
 _PATIENCE_S_MAX: Final = 8.0
 _GONE_ON_KEPT: Final = 65_536
-"""Objects: without one, others that were written with it are asked for twice."""
+"""Entries of ``Learning._gone_on``.  Forgetting one only means that its siblings are asked for twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 
 _UNSETTLED_TOLD: Final = 65_536
-"""Whoever lacks more objects than that does not tell others of the rest."""
+"""A server that lacks more objects than this does not help others to learn."""
 
 Group = dict[int, Found]
 """Objects that are taken over together."""
@@ -47,7 +54,7 @@ Group = dict[int, Found]
 def answer_recall(store: StoreView, question: Recall, lacking: Collection[int] | None) -> RecallReply:
     """What a server has accepted of some objects, for one that has lost it.
 
-    No bytes stand for those that it is ``lacking`` itself; None if it does not know which these are.
+    Objects that it is ``lacking`` itself get empty bytes; ``lacking`` is None if it does not yet know which they are.
     """
     if lacking is None:
         return RecallReply(False)
@@ -153,7 +160,7 @@ class Learning:
     def is_worth_noting(self) -> bool:
         """Whether to write how far it is: the longer the list of what is not settled, the less often.
 
-        Who goes on by what was noted earlier asks for some objects twice.
+        Restarting from an older note only means that some objects are asked for twice.
         """
         if self._worth_noting() == self._noted:
             return False
@@ -238,14 +245,14 @@ class Learning:
                     self.unsettled[obj] = self.unsettled.pop(obj)
 
     def _awaits_more(self, now: float) -> bool:
-        """Whether others should have their say too, without whom nothing is settled, or hardly anything is listed."""
+        """Whether to wait for more replies, because those at hand leave an object open or cover too few objects."""
         if self._quorum_since < 0:
             self._quorum_since = now
         if len(self._recalls) == self._hosts.bit_count():
             self._patience_s = ASK_AGAIN_S
             return False
         if now - self._quorum_since >= self._patience_s:
-            self._patience_s = min(_PATIENCE_S_MAX, 2 * self._patience_s)  # it may have been too little
+            self._wait_longer_next_time()
             return False
         without: dict[int, int] = {}
         for server, reply in self._recalls.items():
@@ -256,6 +263,10 @@ class Learning:
         if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
             return True
         return not self._ids and self._lists_hardly_any()
+
+    def _wait_longer_next_time(self) -> None:
+        """The servers that did not reply in time may be slow but correct."""
+        self._patience_s = min(_PATIENCE_S_MAX, 2 * self._patience_s)
 
     def _reach(self) -> dict[int, int]:
         """By server up to which object it has listed all."""
@@ -330,7 +341,7 @@ class Learning:
     def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
         """Have an object taken over.
 
-        If it may still be lost what was accepted of it last, then that on all its objects at once: this server must not
+        A head that may still lose is taken over on all its objects at once: this server must not
         hold it on one, and refuse it on another.
         """
         self.unsettled.setdefault(obj, ZERO.lt)
@@ -355,9 +366,13 @@ class Learning:
             shown = found.get(obj)
             if shown is not None and shown.is_proven and shown.history.head == head:
                 return True
-            if head.lt < self._gone_on.get(obj, ZERO.lt):
+            if self._had_gone_on(obj, head):
                 return True
         return any(self.knows(obj) and history_of_sibling(self._store, obj).holds(head.src) for obj in head.whole)
+
+    def _had_gone_on(self, obj: int, record: Candidate) -> bool:
+        """Whether a later version of an object was known to be established before the present question was asked."""
+        return record.lt < self._gone_on.get(obj, ZERO.lt)
 
     def _note_gone_on(self, found: Mapping[int, Found]) -> None:
         """What is known of the objects that others can only be learnt with, for the questions that come."""
@@ -368,7 +383,7 @@ class Learning:
                     latest = max(latest, history_of_sibling(self._store, obj).base.src)
                 shown = found.get(obj)
                 if shown is not None:
-                    latest = max(latest, shown.history.head.src if shown.is_proven else shown.history.base.src)
+                    latest = max(latest, newest_established(shown))
                 if len(self._gone_on) >= _GONE_ON_KEPT:
                     self._gone_on.clear()
                 self._gone_on[obj] = latest
@@ -440,7 +455,7 @@ class Learning:
         head = history.head
         for sibling in head.whole:
             if self.knows(sibling) and history_of_sibling(self._store, sibling).base.src == head.src:
-                return ReplicaHistory([record for record in history.records if record.lt >= head.lt])
+                return based_on_head(history)
         return history
 
     def _page_done(self) -> None:

@@ -49,27 +49,32 @@ def least_time(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory]) -
 
 def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
     """A history whose latest record is not earlier than ``least``, if there is one to be believed and gone by."""
-    alike: dict[ReplicaHistory, int] = {}
+    shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
-        alike[history] = alike.get(history, 0) | 1 << server
-    for history in sorted(alike, key=lambda shown: (shown.latest.lt, alike[shown].bit_count()), reverse=True):
+        shown_by[history] = shown_by.get(history, 0) | 1 << server
+    for history in sorted(shown_by, key=lambda shown: (shown.latest.lt, shown_by[shown].bit_count()), reverse=True):
         head, latest = history.head, history.latest
         if latest.lt < least:
             break
         if not quorums.contains_repairable(_holders(histories, latest)):
             continue
         if latest is not head:
-            holders = mask_of([server for server, other in histories.items() if other.head == head])
+            holders = _holders_as_head(histories, head)
             if quorums.contains_quorum(holders):  # what comes after that has lost
                 return Found(ReplicaHistory((head, latest)), holders, True)
             continue
         holders = _holders(histories, head)
         if quorums.contains_quorum(holders):  # established, whatever it is based on
             return Found(ReplicaHistory((head,)), holders, True)
-        if quorums.exceeds_malevolent(alike[history]):
+        if _is_credible(quorums, shown_by[history]):
             bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
             return Found(history, holders, quorums.exceeds_malevolent(bases))
     return None
+
+
+def newest_established(found: Found) -> LogicalTimestamp:
+    """The newest version known to be established: when it began, for a later renewal of it may still lose."""
+    return found.history.head.src if found.is_proven else found.history.base.src
 
 
 def versions_of(history: ReplicaHistory) -> list[LogicalTimestamp]:
@@ -79,3 +84,13 @@ def versions_of(history: ReplicaHistory) -> list[LogicalTimestamp]:
 
 def _holders(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
     return mask_of([server for server, history in histories.items() if record in history])
+
+
+def _holders_as_head(histories: Mapping[int, ReplicaHistory], record: Candidate) -> int:
+    """The holders that have accepted no later version."""
+    return mask_of([server for server, history in histories.items() if history.head == record])
+
+
+def _is_credible(quorums: QuorumSystem, shown_by: int) -> bool:
+    """A history's base is believed only if more servers than can lie show the very same history."""
+    return quorums.exceeds_malevolent(shown_by)

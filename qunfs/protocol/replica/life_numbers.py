@@ -20,7 +20,8 @@ UNKNOWN: Final = Life(0, 0)
 LIFE_STEP: Final = 10_000_000
 """A life's number is a time in microseconds, and a multiple of this.  So a server that lies can begin one every ten
 seconds, and those at once that are not too far ahead of the clock: all clients ask anew each time."""
-_MARK: Final = (1 << 32) - 1
+MARK_BITS: Final = 32
+_MARK: Final = (1 << MARK_BITS) - 1
 """The half of a start's number that tells it from others."""
 
 
@@ -30,19 +31,19 @@ def life_after(latest: int, wall_ns: int) -> int:
 
 
 def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
-    """Whether a life has that number which some clock that is right enough may have given it lately."""
+    """Whether a life of this number may have just begun, allowing for the error of so many clocks."""
     off = abs(wall_ns // 1000 - number)
     return number % LIFE_STEP == 0 and off <= clocks * (DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP)
 
 
 def start_after(start: int, now: float) -> int:
-    """A later start than one, and at another moment than any that a disk has counted which was taken out since."""
-    return (count_of(start) + 1) << 32 | int(now * 1e6) & _MARK | 1
+    """The next start.  Its lower half comes from the clock, to tell it from one that another disk has counted."""
+    return (count_of(start) + 1) << MARK_BITS | int(now * 1e6) & _MARK | 1
 
 
 def count_of(start: int) -> int:
     """How many starts there were."""
-    return start >> 32
+    return start >> MARK_BITS
 
 
 def is_told_apart(start: int) -> bool:

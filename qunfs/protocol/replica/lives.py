@@ -22,12 +22,12 @@ from qunfs.protocol.replica.life_numbers import LIFE_STEP, UNKNOWN, Life, count_
 from qunfs.protocol.store.interface import StoreView
 
 _LIFE: Final = struct.Struct(">QQ")
-
-
+WANTS_REPLY: Final = 1
+"""The number of a LivesReply whose receiver is to answer with the lives that it has heard of."""
 _YOUNGER: Final = b"lives are younger"
 _TELL_AGAIN_S: Final = 1.0
 _DOUBT_S: Final = 60.0
-"""How often a server goes by a life of its own of which one other tells, who may lie."""
+"""A server changes its own life on the word of a single other, who may lie, at most once in this time."""
 
 
 class Lives:
@@ -61,7 +61,7 @@ class Lives:
         authenticator.begin_lives(self.numbers())
 
     def note_younger(self) -> None:
-        """There is data that is older than what is known of lives: who is not known may all the same have lost some."""
+        """Some data predates the noting of lives, so even a server that nobody knows of may have lost some."""
         self.are_younger = True
         self._store.set_note(_YOUNGER, b"1")
 
@@ -73,9 +73,8 @@ class Lives:
     def _go_by(self, server: int, life: Life) -> None:
         before = self._known[server]
         self._known[server] = life
-        is_new = life.number > before.number
-        self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=not is_new and before != UNKNOWN)
-        if is_new:
+        self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
+        if life.number > before.number:
             self.are_new = True
             self.forget(server)
             self.renewed.append(server)
@@ -121,7 +120,7 @@ class Lives:
 
     def _may_hear_of(self, server: int, number: int, now: float) -> bool:
         """The same for a life of which a correct server has told: by its clock it may have just begun."""
-        if not is_of_now(number, self._wall_ns, 2):
+        if not is_of_now(number, self._wall_ns, clocks=2):
             return self._may_hear(server, number, now)
         if not is_of_now(number, self._wall_ns):
             self._other_time[server] = now
@@ -190,7 +189,7 @@ class Lives:
         self._tell([other for other in range(self._quorums.n) if other != self._server])
 
     def _tell(self, servers: Sequence[int], wants_reply: bool = True) -> None:
-        payload = LivesReply(_numbers(self._heard)).pack(int(wants_reply))
+        payload = LivesReply(_numbers(self._heard)).pack(WANTS_REPLY if wants_reply else 0)
         self.outgoing += [(server, payload) for server in servers]
 
     def _unaware(self) -> list[int]:
@@ -230,6 +229,11 @@ class Lives:
     def numbers(self) -> tuple[int, ...]:
         """That of every server's life."""
         return _numbers(self._known)
+
+
+def _can_wait(before: Life, life: Life) -> bool:
+    """A server's first start and each new life must be durable at once; a later start need not be."""
+    return life.number <= before.number and before != UNKNOWN
 
 
 def _numbers(lives: Sequence[Life]) -> tuple[int, ...]:

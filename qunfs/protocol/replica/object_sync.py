@@ -17,6 +17,8 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, Kind, Logica
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.replica.acceptance import histories_of, is_in_all
+from qunfs.protocol.replica.inquiry import NUMBER_MAX
 from qunfs.protocol.store.interface import Building, StoreView
 
 OWN: Final = -1
@@ -24,16 +26,18 @@ OWN: Final = -1
 ANSWER_WAIT_S: Final = 0.25
 """How long a host may take before the next one is asked."""
 LATE_FOR_S: Final = 10.0
-"""How long a host is asked last that did not answer, or later than others; an answer in time ends that."""
+"""How long a silent or slow host is asked last; a timely answer ends that."""
 _SOON_S: Final = 0.05
-"""Nobody is late before that,"""
+"""A host that answers within this time is never slow."""
 _MUCH_LATER: Final = 8
-"""or before as many times what the first one took that answered."""
+"""Beyond it, a host is slow if it takes this many times as long as the fastest."""
 GIVE_UP_S: Final = 5.0
 """How long a job may take without progress; the client asks again, with fresher views."""
 
 _SHORT_BYTES: Final = 1024
-"""For an answer that long, as most are, there always is room."""
+"""There is always room for an answer of this length; most are shorter."""
+_LARGE_STATE_DIVISOR: Final = 4
+"""A state is large if it exceeds ``staged_bytes_max`` divided by this."""
 
 _UNKNOWN: Final = b""
 """The vote of a host that lacks the version to be fetched, or the one to begin with: it settles nothing, for others may
@@ -43,6 +47,10 @@ _NOT_VOUCHED: Final = b"-"
 _HELD: Final = b"="
 """The vote of one that has it from others and does not know what was answered, or has something later: it vouches for
 nothing, and speaks against nothing."""
+_VOUCHED: Final = b"+"
+"""Followed by the answer: the vote of a host that vouches."""
+_LATER: Final = b"later"
+"""In place of an answer: the host has gone past the record, if it ever had it."""
 
 Rows = tuple[tuple[bytes, bytes | None], ...]
 
@@ -61,6 +69,30 @@ def answer_sync(store: StoreView, question: Sync, limits: Limits) -> SyncReply:
         return SyncReply(False, b"", (), False)
     chunk = tuple(rows)
     return SyncReply(True, rows_digest(chunk, more), chunk if question.whole else (), more)
+
+
+def answer_vouch(store: StoreView, question: Vouch) -> VouchReply:
+    """A host vouches for a record that it holds on all its objects."""
+    history = store.history(question.obj)
+    record = history.find(question.lt)
+    if record is None and history.latest.lt > question.lt:
+        return VouchReply(b"", _LATER)
+    if record is None or not record.objects or not is_in_all(record, histories_of(store, record)):
+        return VouchReply(b"")
+    answer = b"" if record.kind is Kind.BARRIER else store.answer(question.obj, question.lt)
+    return VouchReply(record.wire, answer or b"")
+
+
+def _vote_on_record(record: Candidate, answer: bytes) -> bytes:
+    """Hosts must agree on the answer too.  One that got a METHOD's version by object sync does not know it."""
+    return _VOUCHED + answer if record.kind is not Kind.METHOD or answer else _HELD
+
+
+def _vote_on_chunk(reply: SyncReply) -> bytes:
+    """A host that sends rows votes for their real digest, whichever it claims."""
+    if not reply.known:
+        return _UNKNOWN
+    return rows_digest(reply.rows, reply.more) if reply.rows else reply.digest
 
 
 @dataclass(slots=True)
@@ -88,7 +120,7 @@ class Job:
     pending: dict[int, float] = field(default_factory=dict)
     """Who has not answered yet, and when it was asked."""
     soonest_s: float = ANSWER_WAIT_S
-    """What the first one took that answered."""
+    """How long the fastest host took."""
     asked: int = 0
     votes: dict[bytes, int] = field(default_factory=dict)
     chunks: dict[bytes, tuple[Rows, bool]] = field(default_factory=dict)
@@ -106,6 +138,22 @@ class Job:
         self.votes.clear()
         self.asked = self.asked_whole = self.sources = 0
         self.soonest_s = ANSWER_WAIT_S
+
+    def is_whole_state(self) -> bool:
+        """Whether all rows of the version are fetched, and not its difference from another."""
+        return self.bases[0] == ZERO_TIMESTAMP
+
+    def useful_votes(self) -> list[bytes]:
+        """The votes that would settle the question if enough hosts agreed."""
+        return [vote for vote in self.votes if vote not in (_UNKNOWN, _NOT_VOUCHED, _HELD)]
+
+    def overdue(self, now: float) -> list[int]:
+        """The hosts that have been silent for so long that others are asked in their place."""
+        return [server for server, asked in self.pending.items() if now >= asked + ANSWER_WAIT_S]
+
+    def is_slow(self, took_s: float) -> bool:
+        """Whether an answer took much longer than the fastest."""
+        return took_s > max(_SOON_S, _MUCH_LATER * self.soonest_s)
 
     def question(self, whole: bool) -> Vouch | Sync:
         """What to ask a host now."""
@@ -143,7 +191,7 @@ class Synchroniser:
         self._held_bytes = 0
         """What all jobs hold in memory, but for chunks that others have not agreed to."""
         self._chunk_bytes = 0
-        """Those."""
+        """What those chunks hold."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.contradicted = 0
         """The hosts that more than can lie contradict; for the replica to take note of."""
@@ -164,12 +212,14 @@ class Synchroniser:
         key = (obj, target, None)
         if key not in self._jobs and (asker, obj) in self._large:
             return self._large[asker, obj]  # from which this one differs less
-        bases = [lt for lt in (self._store.kept(obj)[0], self._store.history(obj).base.src) if lt != ZERO_TIMESTAMP]
-        bases = bases[:1] if bases[:1] == bases[1:] else bases
-        job = Job(
-            obj, target, self._others(hosts), now + GIVE_UP_S, asker, answer=answer, bases=[*bases, ZERO_TIMESTAMP]
-        )
+        job = Job(obj, target, self._others(hosts), now + GIVE_UP_S, asker, answer=answer, bases=self._bases(obj))
         return self._begin(key, job, now)
+
+    def _bases(self, obj: int) -> list[LogicalTimestamp]:
+        """The versions to ask for a difference from, in order: the head, the base, and the one that everybody has."""
+        head, base = self._store.kept(obj)[0], self._store.history(obj).base.src
+        own = [head] if head == base else [head, base]
+        return [lt for lt in own if lt != ZERO_TIMESTAMP] + [ZERO_TIMESTAMP]
 
     def want_vouched(self, record: Candidate, hosts: int, now: float, asker: int = 0) -> JobKey | None:
         """Have a record vouched for by the hosts; the key of the job, None when too many are under way."""
@@ -184,22 +234,25 @@ class Synchroniser:
 
     def _begin(self, key: JobKey, job: Job, now: float) -> JobKey | None:
         if key not in self._jobs:
-            if self._jobs_of[job.asker] >= self._limits.sync_jobs_max - len(self._jobs):
-                return None  # as many as are left for all others
+            if not self._has_room_for(job.asker):
+                return None
             self._jobs_of[job.asker] += 1
             self._jobs[key] = job
             self._ask_enough(key, job, now)
         return key
+
+    def _has_room_for(self, asker: int) -> bool:
+        """One client may have no more jobs than are left for all others."""
+        return self._jobs_of[asker] < self._limits.sync_jobs_max - len(self._jobs)
 
     # ---- asking
 
     def _ask_enough(self, key: JobKey, job: Job, now: float) -> bool:
         """Ask until those asked and not yet overdue could settle the question together with the best vote.
 
-        Whether there are as many.
+        Returns whether there are enough of them.
         """
-        useful = [vote for vote in job.votes if vote not in (_UNKNOWN, _NOT_VOUCHED, _HELD)]
-        favourite = max(useful, key=lambda vote: job.votes[vote].bit_count(), default=None)
+        favourite = max(job.useful_votes(), key=lambda vote: job.votes[vote].bit_count(), default=None)
         best = 0 if favourite is None else job.votes[favourite]
         hopeful = best | mask_of(list(job.pending))
         for server in sorted(job.hosts, key=lambda host: self._late.get(host, now) > now):
@@ -212,7 +265,7 @@ class Synchroniser:
         return self._quorums.exceeds_malevolent(hopeful)
 
     def _ask(self, key: JobKey, job: Job, server: int, whole: bool, now: float) -> None:
-        number, self._next_number = self._next_number, self._next_number % 0xFFFFFFFF + 1
+        number, self._next_number = self._next_number, self._next_number % NUMBER_MAX + 1
         self._numbers[number] = (key, server)
         job.numbers.append(number)
         job.asked |= 1 << server
@@ -226,7 +279,7 @@ class Synchroniser:
             if now >= job.give_up:
                 yield self._finish(key, job, success=False)
                 continue
-            overdue = [s for s, asked in job.pending.items() if now >= asked + ANSWER_WAIT_S]
+            overdue = job.overdue(now)
             for server in overdue:
                 del job.pending[server]
                 self._late[server] = now + LATE_FOR_S
@@ -266,11 +319,11 @@ class Synchroniser:
         return self._on_chunk(key, job, server, reply, now)
 
     def _note_time(self, job: Job, server: int, now: float) -> None:
-        """Ask last who answers much later than others: one that lies would have each chunk wait."""
+        """Ask slow hosts last: a liar could otherwise delay every chunk."""
         asked = job.pending.pop(server, None)
         took = ANSWER_WAIT_S if asked is None else now - asked
         job.soonest_s = min(job.soonest_s, took)
-        if took > max(_SOON_S, _MUCH_LATER * job.soonest_s):
+        if job.is_slow(took):
             self._late[server] = now + LATE_FOR_S
         else:
             self._late.pop(server, None)
@@ -280,7 +333,7 @@ class Synchroniser:
         return self._quorums.exceeds_malevolent(job.votes[vote])
 
     def _contradict(self, job: Job, agreed: bytes, ignorance: bytes) -> None:
-        """What counts is settled: who has it and said something else lied."""
+        """The question is settled: a host that claimed to know and said something else has lied."""
         for vote, servers in job.votes.items():
             if vote not in (agreed, ignorance, _HELD):
                 self.contradicted |= servers
@@ -290,8 +343,7 @@ class Synchroniser:
             return None
         vote, room = _NOT_VOUCHED, max(_SHORT_BYTES, self._limits.staged_bytes_max - self._held_bytes)
         if reply.record == job.record.wire and len(reply.answer) <= room:
-            knows_answer = job.record.kind is not Kind.METHOD or reply.answer != b""
-            vote = b"+" + reply.answer if knows_answer else _HELD
+            vote = _vote_on_record(job.record, reply.answer)
             job.size += len(reply.answer)
             self._held_bytes += len(reply.answer)
         elif reply.answer:  # too much for now, or there is something later
@@ -315,9 +367,8 @@ class Synchroniser:
     def _on_chunk(self, key: JobKey, job: Job, server: int, reply: SyncReply, now: float) -> Finished | None:
         if job.record is not None:
             return None
-        vote = reply.digest if reply.known else _UNKNOWN
+        vote = _vote_on_chunk(reply)
         if reply.rows and reply.known:
-            vote = rows_digest(reply.rows, reply.more)
             self._hold_chunk(job, server, vote, reply)
         elif reply.known and vote == rows_digest((), False):
             job.chunks[vote] = ((), False)
@@ -341,7 +392,7 @@ class Synchroniser:
     def _hold_chunk(self, job: Job, server: int, vote: bytes, reply: SyncReply) -> None:
         """Keep rows until others agree, if they were asked for and there is room; else they are asked for again.
 
-        There always is for one chunk.
+        There is always room for one chunk.
         """
         size = _bytes_of(reply.rows)
         if vote in job.chunks or not job.asked_whole >> server & 1:
@@ -373,8 +424,8 @@ class Synchroniser:
         if job.after or more:
             if not self._store.has_room(job.size + size):
                 return self._finish(key, job, success=False)
-            if job.asker != OWN and self._large.setdefault((job.asker, job.obj), key) != key:
-                return self._finish(key, job, success=True)  # who waits for it will wait for the other one
+            if not self._claim_large(key, job):
+                return self._finish(key, job, success=True)  # its requests will wait for the other job
         self.bytes += size
         if job.building is not None:
             self._store.extend(job.building, rows)
@@ -383,7 +434,7 @@ class Synchroniser:
             job.size += size
             self._held_bytes += size
             if more and job.size > self._limits.staged_bytes_max - self._held_bytes:
-                if job.bases[0] != ZERO_TIMESTAMP:
+                if not job.is_whole_state():
                     return self._next_base(key, job, now)  # what is built is a whole state
                 building = self._store.build(job.obj)
                 self._store.extend(building, job.rows.items())
@@ -394,6 +445,10 @@ class Synchroniser:
             self._ask_anew(key, job, now)
             return None
         return self._finish(key, job, success=self._keep(job))
+
+    def _claim_large(self, key: JobKey, job: Job) -> bool:
+        """A client may have one large version of an object fetched at a time; whether that is this job's."""
+        return job.asker == OWN or self._large.setdefault((job.asker, job.obj), key) == key
 
     def _ask_anew(self, key: JobKey, job: Job, now: float) -> None:
         """Ask another question; what still comes in reply to the one before must not count for it."""
@@ -414,8 +469,8 @@ class Synchroniser:
             return False
 
     def _add(self, job: Job) -> bool:
-        is_whole = job.building is None and job.bases[0] == ZERO_TIMESTAMP
-        if is_whole and self._store.outgrows(job.obj, self._limits.staged_bytes_max // 4):
+        is_whole = job.building is None and job.is_whole_state()
+        if is_whole and self._store.outgrows(job.obj, self._limits.staged_bytes_max // _LARGE_STATE_DIVISOR):
             # the way from a large state to a small one takes as much memory as the other way around
             job.building = self._store.build(job.obj)
             self._store.extend(job.building, job.rows.items())

@@ -1,7 +1,7 @@
 """Requests that wait at a replica until object sync has fetched what they need.
 
-They are bounded in number and bytes.  Of one client there are no more than are left for all others, so that whoever
-asks for what takes long keeps nobody else from waiting.
+They are bounded in number and bytes.  No client can take them all, so one whose requests wait for long
+does not lock the others out.
 """
 
 from collections import Counter
@@ -40,9 +40,7 @@ class Parking(Generic[Origin]):
 
     def add(self, origin: Origin, client: int, payload: bytes, keys: Collection[JobKey]) -> bool:
         """Have a client's request wait for some jobs; whether there is room for it."""
-        if self._count_of[client] >= self._limits.waiting_requests_max - self._count:
-            return False
-        if self._bytes_of[client] + len(payload) > self._limits.waiting_bytes_max - self._bytes:
+        if not self._has_room_for(client, len(payload)):
             return False
         self._account(client, 1, len(payload))
         parked = Parked(origin, client, payload, set(keys))
@@ -50,8 +48,14 @@ class Parking(Generic[Origin]):
             self._waiting.setdefault(key, []).append(parked)
         return True
 
+    def _has_room_for(self, client: int, size: int) -> bool:
+        """One client may take no more than is left for all others."""
+        if self._count_of[client] >= self._limits.waiting_requests_max - self._count:
+            return False
+        return self._bytes_of[client] + size <= self._limits.waiting_bytes_max - self._bytes
+
     def ended(self, key: JobKey, success: bool) -> Iterator[Parked[Origin]]:
-        """The requests that a job was the last thing to wait for."""
+        """A job has ended: the requests that have nothing more to wait for."""
         for parked in self._waiting.pop(key, []):
             parked.waits.discard(key)
             parked.failed |= not success

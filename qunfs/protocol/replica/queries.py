@@ -1,4 +1,4 @@
-"""The replica's half of queries (DESIGN section 3, "Queries").
+"""The replica's half of queries (docs/protocol.md, "The query rule").
 
 Queries change nothing and are run on what the store holds: the newest version of each object, or one asked for by name.
 """
@@ -16,8 +16,15 @@ from qunfs.protocol.model.history import (
     unpack_timestamp,
 )
 from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
-from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry, parse_operation_untrusted
-from qunfs.protocol.replica.admission import Patience, RepairRate, Rights, credentials_refusal
+from qunfs.protocol.model.operation import (
+    NO_ARGUMENT,
+    Code,
+    MethodClass,
+    Operation,
+    Registry,
+    parse_operation_untrusted,
+)
+from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal
 from qunfs.protocol.replica.execution import run_query
 from qunfs.protocol.store.interface import StoreView
 
@@ -25,7 +32,7 @@ _OK: Final = Code.OK
 _QUERY: Final = MethodClass.QUERY
 _NO_VERSION: Final = ZERO_TIMESTAMP.pack()
 _CHANGE_BYTES: Final = 1024
-"""For an older version all that was changed since is undone: each change is as much work as so long an answer."""
+"""Opening an older version undoes every later change; each counts as this many bytes of the reply."""
 _UNCHANGED: Final = (None, False)
 """A history that the client holds, in the body of a reply."""
 
@@ -67,7 +74,7 @@ class Reader:
         histories = [self.store.history(obj) for obj in objects]
         if want_auth:
             for history in histories:
-                if history is ZERO_HISTORY:  # nobody needs MACs to read, and who is to repair something can wait
+                if history is ZERO_HISTORY:  # reads need no MACs, and a repair can wait
                     want_auth = self._may_have_unused(client, now)
                     break
         for place, obj in enumerate(objects):
@@ -128,7 +135,7 @@ class Reader:
             return None
         history = self.store.history(obj)
         head = history.head
-        onward = Operation((obj,), (kind,), name, operation.version, b"\xc0", operation.credentials)
+        onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)
         result = run_query(follower, onward, {obj: self.store.open(obj, head.src)})
         if history is ZERO_HISTORY and want_auth and not self._may_have_unused(client, now):
             want_auth = False
@@ -136,8 +143,8 @@ class Reader:
         return obj, shown, head.packed_src, result.code, result.answer
 
     def _may_have_unused(self, client: int, now: float) -> bool:
-        """Whether a client may have the MACs of objects without a history, as of a record's that others have left."""
-        if self._unused_rate is None or self._unused_rate.allows(client, 0, now):
+        """Whether a client may have the MACs of objects without a history: anybody can make up such ids."""
+        if self._unused_rate is None or self._unused_rate.allows(client, ANY_OBJECT, now):
             return True
         if self._patience is not None:
             self._patience.try_with(client, 1.0, now)

@@ -23,6 +23,7 @@ from qunfs.protocol.replica.inquiry import Inquiry
 from qunfs.protocol.replica.learning import WHOLE, Learning
 from qunfs.protocol.replica.life_numbers import (
     LIFE_STEP,
+    MARK_BITS,
     UNKNOWN,
     Life,
     count_of,
@@ -41,7 +42,7 @@ _AHEAD_MAX: Final = 1 << 5
 """How many more starts than the data knows of others may claim: liars must not use up the numbers."""
 _DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
 _LATE_S: Final = 2.0
-"""How often those are told once more of a new life that a quorum knows of."""
+"""Once a quorum knows of a new life, the remaining servers are told again at this interval."""
 
 
 class Stage(IntEnum):
@@ -201,10 +202,14 @@ class Beginning:
                 raise Outdated("the others know of a start of this server that its data does not know of")
             self._announce(self._life.number)
         elif known > UNKNOWN or is_older:
-            self.learning.learnt_to = 0
-            self._begin_life(wall_ns)
+            self._recover_from_loss(wall_ns)
         else:
             self._announce(0)
+
+    def _recover_from_loss(self, wall_ns: int) -> None:
+        """The disk is empty, but this server has a past: begin another life and learn everything anew."""
+        self.learning.learnt_to = 0
+        self._begin_life(wall_ns)
 
     def _said(self, teller: int) -> Life:
         """What another server has said of this one."""
@@ -228,7 +233,7 @@ class Beginning:
         latest = known[teller]
         if self._quorums.exceeds_malevolent(mask_of([s for s, life in known.items() if life == latest])):
             return latest
-        return Life(latest.number, count_of(latest.start) << 32)  # a liar may have said the rest
+        return Life(latest.number, count_of(latest.start) << MARK_BITS)  # a liar may have said the rest
 
     def _begin_life(self, wall_ns: int) -> None:
         """Begin a later life than any that is known of this server."""
@@ -293,7 +298,7 @@ class Beginning:
     def mark_time(self, has_accepted: bool, now: float) -> None:
         """Have the others know, if anything was accepted since this was last called, that data from before is old.
 
-        Who cannot tell them serves nobody any more: they would not miss what it accepts.
+        A server that cannot tell them stops serving: nobody would notice if it lost what it accepts.
         """
         self._now = now
         if self.stage < Stage.LEARNING:

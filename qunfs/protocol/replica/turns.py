@@ -15,19 +15,19 @@ SLOT_S: Final = 0.08
 _PLACES: Final = 16
 """Slots of a round; up to so many contenders are each first at least once."""
 _LAST_S: Final = 10.0
-"""So long an object goes by turns after somebody has asked for it."""
+"""How long an object goes by turns after a client has asked for that."""
 _IDLE_S: Final = 0.15
-"""Who has not been heard of for so long does not keep others waiting."""
+"""A client that has been silent for this long keeps nobody waiting."""
 _PRESENT_S: Final = 1.5
-"""So long somebody who was put off is taken to wait for its turn; it asks again after a second."""
+"""How long a client that was put off counts as waiting; it asks again after a second."""
 _TOLD_MAX: Final = 16
-"""So often in a round a client is told when its turn on an object will be; who waits needs two or three."""
+"""How often in a round a client is told when its turn will be; one that waits needs two or three times."""
 _OBJECTS_MAX: Final = 256
-"""Objects that go by turns at one client's request: of whoever has asked last and has not as many."""
+"""Objects that go by turns at one client's request.  Each counts for the last client that asked within this limit."""
 
 
 class _Contest:
-    """An object that goes by turns, who is first of those heard of, and when each was."""
+    """An object that goes by turns: which place holds it, and when each contender last asked."""
 
     __slots__ = ("asker", "ends", "heard", "place", "present", "round")
 
@@ -36,6 +36,10 @@ class _Contest:
         self.ends = 0.0
         self.round, self.place, self.heard = -1, (0, 0), 0.0
         self.present: dict[int, float] = {}
+
+    def hold(self, turn: int, place: tuple[int, int], time: float) -> None:
+        """The client in this place of the round takes its turn."""
+        self.round, self.place, self.heard = turn, place, time
 
     def note(self, client: int, time: float) -> None:
         """A client has asked."""
@@ -61,7 +65,7 @@ class Turns:
         """By client and object the last round in which it was put off, and how often."""
 
     def begin(self, client: int, objects: Sequence[int], time: float) -> None:
-        """Somebody does not get on with some objects: have them go by turns for a while."""
+        """A client makes no progress on some objects: have them go by turns for a while."""
         for obj in objects:
             contest = self.contests.get(obj)
             if contest is None or contest.asker != client:
@@ -91,7 +95,7 @@ class Turns:
                 rivals = {c for each in contests for c, at in each.present.items() if time - at < _PRESENT_S}
                 return _next_turn(client, rivals, slots) * SLOT_S - time
         for contest in contests:
-            contest.round, contest.place, contest.heard = turn, place, time
+            contest.hold(turn, place, time)
         return 0.0
 
     def told(self, client: int, objects: Sequence[int], time: float) -> None:
@@ -123,7 +127,7 @@ def _round(time: float) -> int:
 
 
 def _next_turn(client: int, rivals: set[int], now: int) -> int:
-    """The first slot that is a client's if all of these want it: who comes earlier comes in vain, and then too late."""
+    """The first slot that is the client's even if all rivals want it; coming back earlier would be in vain."""
     for slots in range(now + 1, now + 2 * _PLACES):
         turn, slot = divmod(slots, _PLACES)
         own = _distance(_place(turn, client), slot)

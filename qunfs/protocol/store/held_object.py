@@ -6,7 +6,7 @@ The head's state is the object's rows with ``rows`` laid over them.  A version's
 from typing import Final
 
 from qunfs.protocol.model.errors import LocalError, VersionMissing
-from qunfs.protocol.model.history import Kind, ReplicaHistory
+from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.store.interface import Difference, FlatChanges
 from qunfs.protocol.store.large_states import Ground, Row, grounds_key, pack_grounds
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
@@ -64,21 +64,27 @@ class HeldObject:
         self.dirty = False
         """Whether anything waits to be written."""
         self.used = False
-        """Whether a request has opened it since its turn to be forgotten came last."""
+        """Whether a request has opened it since it was last considered for eviction."""
         self.take(history)
 
     def take(self, history: ReplicaHistory) -> None:
         """Set the history, the head and the number of versions that the history needs.  Raises VersionMissing."""
-        head, recorded, added = None, 0, self.added
+        head, recorded = None, 0
         for record in history.records:
             if record.kind is not _BARRIER:
-                head = added if added is not None and record.src is added.lt else self.tree.versions.get(record.src)
+                head = self._version_of(record)
                 recorded += 1
-                if head is None:
-                    raise VersionMissing(f"the version of {record} is in the history but not held")
         if head is None:
             raise LocalError("a history without an object version")
         self.history, self.head, self.recorded = history, head, recorded
+
+    def _version_of(self, record: Candidate) -> Version:
+        """A record may be in the history only while its version is held."""
+        added = self.added
+        version = added if added is not None and record.src is added.lt else self.tree.versions.get(record.src)
+        if version is None:
+            raise VersionMissing(f"the version of {record} is in the history but not held")
+        return version
 
     def ground_of(self, version: Version) -> Ground | None:
         """The ground of a version, None for the one that the object stands on."""

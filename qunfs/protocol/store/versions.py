@@ -13,13 +13,13 @@ other versions form a tree with it (:mod:`version_tree`), of which each is store
 An update of the head therefore costs what it changes, whatever the object's size, and so does going back to a version
 nearby.  A version whose record is in the history is never collected; of the others the oldest go when there are too
 many.  The initial version is the object's genesis rows: it can always be opened, in the tree or not.  A version too
-large to be written at once lies in an area of its own (:mod:`areas`).
+large to be written at once lies in an area of its own (:mod:`large_states`).
 
 What becomes durable with a commit are not rows but the *calls* that changed something (``add_version``,
 ``set_history``), as one record of the log.  What they do to the rows waits in memory (:mod:`held_object`) and is worked
 out at the next checkpoint only, once for whatever has changed often.  A store that finds records makes the same calls
 again; they do the same, for they depend on nothing but the rows, the calls before and the number of versions kept,
-which the record says.  Who changes what a call does to the rows has to give the log another format.
+which the record says.  Any change to what a call does to the rows needs a new log format.
 
 Trees and histories of the objects in use are held in memory as well.
 """
@@ -98,7 +98,7 @@ CACHED_VERSIONS: Final = 400_000
 """Versions, over all objects, whose place in the tree is held in memory: some 500 MB of objects with one each."""
 
 _UNMADE_MAX: Final = 64
-"""Objects that nobody has made are held for as long as one is made, in which it is asked for several times."""
+"""Cached objects that do not exist yet: one is looked up several times while it is being created."""
 _FORMAT: Final = b"qunfs 4 "
 _META: Final = b"m"
 _NOTE: Final = b"n"
@@ -107,7 +107,7 @@ _NO_CHANGES: Final[FlatChanges] = []
 _FETCHED_MAX: Final = 256
 """Versions of which it is noted that others are fetching them."""
 _FETCHED_FOR: Final = 10_000
-"""Commits, for which that is believed: some seconds when there is much to do."""
+"""For how many commits such a note lasts: some seconds under load."""
 _NONE: Final[set[LogicalTimestamp]] = set()
 _OBJECT: Final = struct.Struct(">cQ")
 _ID_END: Final = _OBJECT.size
@@ -148,8 +148,8 @@ class VersionStore:
         self._areas = Areas(rows)
         self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"x", b"y")}
         """The objects that are out of use, since what is stored of them is damaged."""
-        self._unsaid: list[int] = []
-        """Those of them of which the rows do not say so yet."""
+        self._unmarked: list[int] = []
+        """The damaged objects that are not yet marked as such in the rows."""
         self._calls: list[bytes] = []
         """What was called since the last commit, as the log has it."""
         self._notes: dict[bytes, bytes] = {}
@@ -381,14 +381,8 @@ class VersionStore:
         self._calls += (known.header_key, LENGTH.pack(len(history.wire)), history.wire)
         if not known.dirty:
             self._mark_dirty(known)
-        head = known.head
-        if head is not old:
-            if known.apart:
-                old = known.stand_below(head, old)
-            rows = known.rows
-            before = len(rows)
-            rows.update(known.redo if head is known.added and head.parent is old else self._way(known, old, head))
-            self._waiting += len(rows) - before
+        if known.head is not old:
+            self._follow_head(known, old)
         root = tree.root
         if root.lt == ZERO_TIMESTAMP and history.base.kind is not _ZERO_KIND:
             self._drop(known, root)  # it can be opened without
@@ -397,6 +391,16 @@ class VersionStore:
                 self._leave(known, ground)
         if len(tree.held) - known.recorded > self._kept_max:
             self._collect(known)
+
+    def _follow_head(self, known: HeldObject, old: Version) -> None:
+        """Change the object's rows from the state of the old head to that of the new one."""
+        head = known.head
+        if known.apart:
+            old = known.stand_below(head, old)
+        rows = known.rows
+        before = len(rows)
+        rows.update(known.redo if head is known.added and head.parent is old else self._way(known, old, head))
+        self._waiting += len(rows) - before
 
     def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
         """What is to be put into the rows where another version becomes the head."""
@@ -480,7 +484,7 @@ class VersionStore:
             self._choose_kept()
 
     def _write(self) -> None:
-        if self._areas.urgent or self._unsaid or not self._notes_wait:
+        if self._areas.urgent or self._unmarked or not self._notes_wait:
             self.checkpoint()
         elif not self._calls:
             return
@@ -497,9 +501,9 @@ class VersionStore:
         dirty, self._dirty, self._waiting = self._dirty, {}, 0
         for obj in sorted(dirty):
             dirty[obj].take_rows(headers, states, records)
-        headers += [(_OBJECT.pack(b"x", obj), b"") for obj in self._unsaid]
+        headers += [(_OBJECT.pack(b"x", obj), b"") for obj in self._unmarked]
         headers += [(_NOTE + name, value) for name, value in self._notes.items()]
-        self._unsaid, self._notes, self._notes_wait = [], {}, True
+        self._unmarked, self._notes, self._notes_wait = [], {}, True
         try:
             others = [*headers, *states, *records]
             self._rows.apply([*others, *self._areas.take_rows(self._rows, len(others))])
@@ -535,12 +539,12 @@ class VersionStore:
 
     def _forget(self, spared: HeldObject) -> None:
         """Let go of objects that have not been opened for long, until few enough versions are held."""
-        turns = self._eviction_queue
-        while self._cached > self._cached_max and len(turns) > 1:
-            known = turns.popleft()
+        queue = self._eviction_queue
+        while self._cached > self._cached_max and len(queue) > 1:
+            known = queue.popleft()
             if known.used or known is spared:
                 known.used = False
-                turns.append(known)
+                queue.append(known)
                 continue
             del self._known[known.obj]
             self._cached -= len(known.tree.held)
@@ -644,27 +648,20 @@ class VersionStore:
             self._cached -= len(known.tree.held)
         self._dirty.pop(obj, None)
         self.damaged.add(obj)
-        self._unsaid.append(obj)
+        self._unmarked.append(obj)
         return ObjectDamaged(obj)
 
     def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
-        """Drop the oldest versions outside the history until there are few enough.
-
-        The spared one stays, and so does its parent: the history may be about to begin with it.
-        """
+        """Drop the oldest versions outside the history until there are few enough; ``spared`` was just added."""
         held = known.tree.held
-        safe = _NONE
-        if spared is not None:
-            safe = {spared.lt}
-            if spared.parent is not None and not known.history.holds(spared.parent.lt):
-                safe.add(spared.parent.lt)
+        safe = _NONE if spared is None else _needed_soon(spared, known.history)
         excess = len(held) - known.recorded - len(safe) - self._kept_max
         if excess <= 0:
             return
         if excess == 1 and not known.apart and held[0] < known.history.base.src and held[0] not in safe:
             self._drop(known, known.tree.versions[held[0]])
             return
-        needed = {record.src for record in known.history.records} | safe
+        needed = _needed_by(known.history) | safe
         versions = known.tree.versions
         spare = [versions[lt] for lt in held if lt not in needed]
         if known.apart:  # other grounds go as a whole
@@ -704,6 +701,19 @@ class VersionStore:
         if root.heavy:
             answer = self._answer_of(known, root)
             self._waiting += known.record(root, root.wire, answer, _NO_CHANGES) + len(answer) // _UNLOGGED_BYTES
+
+
+def _needed_by(history: ReplicaHistory) -> set[LogicalTimestamp]:
+    """The versions of a history are never collected."""
+    return {record.src for record in history.records}
+
+
+def _needed_soon(added: Version, history: ReplicaHistory) -> set[LogicalTimestamp]:
+    """A new version is about to enter the history, and its parent may be about to become the base."""
+    needed = {added.lt}
+    if added.parent is not None and not history.holds(added.parent.lt):
+        needed.add(added.parent.lt)
+    return needed
 
 
 def _new_values(

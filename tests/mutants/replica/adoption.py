@@ -1,0 +1,113 @@
+"""Broken adoption: where a record may be adopted, who vouches for it, and each client's share of the work."""
+
+from qunfs.protocol.replica import acceptance, object_sync
+from qunfs.protocol.replica.object_sync import Job, Synchroniser
+from qunfs.protocol.replica.parking import Parking
+from qunfs.protocol.replica.state_machine import Replica
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered, latest_call
+
+ADOPTION = "docs/protocol.md, vouched adoption; paper 3.5, inline repair"
+SYNC = "docs/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
+
+RULES = "tests/protocol/test_rules_adoption.py"
+SYNCING = "tests/protocol/test_sync.py"
+FAIR = "tests/protocol/test_rules_adoption.py::test_one_client_does_not_take_what_others_need_to_adopt"
+
+
+@mutant("adoption only where latest <= cur", ADOPTION, f"{RULES}::test_no_adoption_over_something_later")
+def adoption_anywhere() -> None:
+    """A record is adopted over anything later."""
+    returns(acceptance.may_adopt, True)
+
+
+@mutant(
+    "adoption follows directly on what is there",
+    "docs/protocol.md, vouched adoption",
+    "tests/protocol/test_rules_adoption.py::test_who_lacks_what_a_record_follows_does_not_adopt_it",
+)
+def adoption_of_whatever_is_current() -> None:
+    """A server adopts a record without what it stands with."""
+    replace(acceptance.may_adopt, acceptance.is_current)
+
+
+@mutant("the request again from the start", SYNC, f"{RULES}::test_currentness_is_checked_again_after_a_sync")
+def parked_requests_are_not_judged_again() -> None:
+    """What was current before a sync passes for current after it."""
+    adopting = latest_call(Replica._adopt)
+    wrap(acceptance.may_adopt, lambda real, record, own: record.lt in adopting.self._vouched or real(record, own))
+
+
+@mutant("b+1 vouch", ADOPTION, f"{RULES}::test_what_nobody_holds_is_not_adopted")
+def adoption_on_the_client_s_word() -> None:
+    """A client's record is adopted with whatever contents can be had."""
+
+    def take_for_vouched(real, self, record):
+        if real(self, record) is None:
+            self._vouched[record.lt] = (record, b"?")
+        return real(self, record)
+
+    wrap(Replica._vouched_answer, take_for_vouched)
+
+
+@mutant("record, contents and answer", ADOPTION, f"{RULES}::test_an_adopted_version_has_its_contents_on_every_object")
+def adoption_without_contents() -> None:
+    """Contents are fetched for the first object only."""
+    wrap(Replica._lacking_contents, lambda real, self, record: real(self, Altered(record, objects=record.objects[:1])))
+
+
+@mutant("they vouch identically", ADOPTION, f"{SYNCING}::test_vouchers_must_agree_on_record_and_answer")
+def vouching_for_any_record() -> None:
+    """Whoever holds some record at that time vouches for this one."""
+
+    def as_the_wanted_one(real, self, key, job, server, reply, now):
+        if reply.record and job.record is not None:
+            reply = reply._replace(record=job.record.wire)
+        return real(self, key, job, server, reply, now)
+
+    wrap(Synchroniser._on_vouched, as_the_wanted_one)
+
+
+@mutant("they vouch identically", ADOPTION, f"{SYNCING}::test_vouchers_must_agree_on_record_and_answer")
+def vouching_for_any_answer() -> None:
+    """Vouchers need not agree on the answer."""
+    wrap(object_sync._vote_on_record, lambda real, record, answer: real(record, answer).removesuffix(answer))
+
+
+@mutant("only who ran a method knows its answer", ADOPTION, f"{RULES}::test_who_has_not_run_a_method_does_not_vouch")
+def vouching_without_an_answer() -> None:
+    """A server that holds a METHOD's version by sync vouches for an empty answer."""
+    replace(object_sync._vote_on_record, lambda record, answer: object_sync._VOUCHED + answer)
+
+
+@mutant("all its objects together", ADOPTION, f"{RULES}::test_who_lacks_a_record_on_a_sibling_does_not_vouch")
+def vouching_on_one_object() -> None:
+    """A server vouches for what it has removed from a sibling."""
+    returns(acceptance.is_in_all, True, inside=object_sync.answer_vouch)
+
+
+@mutant(
+    "hosts that lack a record settle nothing",
+    ADOPTION,
+    f"{SYNCING}::test_hosts_that_lack_a_record_keep_nobody_from_vouching",
+)
+def hosts_without_the_record_count() -> None:
+    """Replies of hosts that lack the record keep others from being asked."""
+    replace(Job.useful_votes, lambda self: list(self.votes))
+
+
+@mutant("of one client no more than is left for all others", ADOPTION, FAIR)
+def syncs_for_whoever_comes_first() -> None:
+    """One client may have all object syncs under way that a replica allows."""
+    wrap(Synchroniser._has_room_for, lambda real, self, asker: real(Altered(self, _jobs_of={asker: 0}), asker))
+
+
+@mutant("of one client no more than is left for all others", ADOPTION, "tests/protocol/test_parking.py")
+def parking_for_whoever_comes_first() -> None:
+    """One client may have all requests parked that a replica allows."""
+
+    def as_if_it_had_none(real, self, client, size):
+        return real(Altered(self, _count_of={client: 0}, _bytes_of={client: 0}), client, size)
+
+    wrap(Parking._has_room_for, as_if_it_had_none)

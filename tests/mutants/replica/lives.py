@@ -1,0 +1,165 @@
+"""Broken lives: what a server asks before it serves anybody, and what the others note about it."""
+
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.replica import lives
+from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica.life_numbers import is_of_now
+from qunfs.protocol.replica.lives import Lives
+from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.state_machine import Replica
+from qunfs.protocol.store.versions import VersionStore
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered, latest_call
+
+LIVES = "docs/protocol.md, lives"
+
+RULES = "tests/protocol/test_rules_lives.py"
+SCHEDULES = "tests/adversaries/test_lives_schedules.py"
+MENDS = "tests/adversaries/test_lives_mends.py"
+
+
+@mutant("who begins serves nobody yet", LIVES, f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows")
+def served_at_once() -> None:
+    """A server with an empty disk says that nothing exists."""
+    returns(Beginning.knows, True)
+
+
+@mutant(
+    "who is known and has nothing begins another life",
+    LIVES,
+    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
+)
+def empty_disks_are_new() -> None:
+    """What has been lost was never there."""
+    replace(Beginning._recover_from_loss, lambda self, wall_ns: self._announce(0))
+
+
+@mutant(
+    "what more say than can lie is known",
+    LIVES,
+    f"{RULES}::test_an_empty_disk_of_a_server_that_others_know_begins_another_life",
+)
+def one_server_knows_of_a_past() -> None:
+    """A liar has every new server learn what it never knew, all at once."""
+
+    def believe_anybody(real, self, server):
+        quorums = Altered(self._quorums, exceeds_malevolent=bool)
+        return real(Altered(self, _quorums=quorums), server)
+
+    wrap(Beginning._latest_known, believe_anybody)
+
+
+@mutant("older copies are no past", LIVES, f"{RULES}::test_a_copy_from_before_the_last_start_is_no_past")
+def copies_are_as_good() -> None:
+    """A server whose disk was put back from a copy has forgotten what it answered since."""
+    returns(Beginning._is_news, False)
+
+
+@mutant(
+    "only who knows of the new life is learnt from",
+    LIVES,
+    f"{RULES}::test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life",
+)
+def anybody_may_tell() -> None:
+    """Whoever has not taken note of it may still count what was said in the earlier one with what it accepts later."""
+    learning = latest_call(Beginning._learn)
+    wrap(
+        Learning.go_on,
+        lambda real, self, hosts, now: real(self, mask_of(learning.self._others), now),
+        inside=Beginning._learn,
+    )
+
+
+@mutant("a server begins few lives in a while", LIVES, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
+def any_number_of_lives() -> None:
+    """A liar has all clients ask anew all the time."""
+    returns(is_of_now, True, inside=Lives.hear_from)
+
+
+@mutant("there is always a later life", LIVES, f"{SCHEDULES}::test_who_takes_a_liar_s_place_can_begin_a_life")
+def the_last_life_may_begin() -> None:
+    """A liar uses up all numbers for whoever takes its place."""
+    any_number_of_lives()  # one check upholds both rules
+
+
+@mutant(
+    "a server goes on to a later start while it runs",
+    LIVES,
+    "tests/adversaries/test_lives.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
+)
+def copies_pass_until_the_next_start() -> None:
+    """A server gets back a copy that was made while it ran, and nobody notices what it lacks."""
+    replace(Replica.mark_time, lambda self, now: [])
+
+
+@mutant(
+    "a later start is told until a quorum has noted it",
+    LIVES,
+    f"{SCHEDULES}::test_a_mark_that_nobody_has_heard_is_made_again",
+)
+def later_starts_are_told_once() -> None:
+    """A copy from before passes for all that a server knew, if nobody was there to hear."""
+    returns(Beginning._see_noted, None)
+
+
+@mutant(
+    "a server goes by the latest life that is noted of it",
+    LIVES,
+    f"{SCHEDULES}::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
+)
+def lives_are_left_for_good() -> None:
+    """A server takes its own data for an older copy."""
+    returns(Beginning._announce, None, inside=Beginning.renewed)
+
+
+@mutant(
+    "a server notes its own life when others do",
+    LIVES,
+    f"{SCHEDULES}::test_a_client_does_not_believe_a_server_about_itself",
+)
+def servers_are_ahead_of_others() -> None:
+    """Clients wait for ever for what only a server that has gone down knows."""
+    replace(Lives.hear, Lives.note, inside=Beginning._have_noted)
+
+
+@mutant("the first start is durable at once", LIVES, f"{MENDS}::test_a_power_cut_does_not_make_a_server_new")
+def first_starts_wait() -> None:
+    """After a power cut a server that has lost its disk passes for a new one."""
+    replace(lives._can_wait, lambda before, life: life.number <= before.number)
+
+
+@mutant("notes that wait are written soon", LIVES, f"{MENDS}::test_copies_are_found_out_after_a_power_cut")
+def notes_wait_for_ever() -> None:
+    """After a power cut nobody knows that a copy is one."""
+    returns(VersionStore.write_notes, None)
+
+
+@mutant(
+    "nothing is said in a life that no quorum knows of",
+    LIVES,
+    f"{MENDS}::test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
+)
+def lives_are_taken_up_at_once() -> None:
+    """A server goes on under another number, loses its disk, and nobody knows that it had said something."""
+
+    def go_on_serving(self, number):
+        self._start_in(number)
+        self._have_noted()
+
+    replace(Beginning._announce, go_on_serving, inside=Beginning.renewed)
+
+
+@mutant(
+    "a repairable set that has heard is enough",
+    LIVES,
+    f"{MENDS}::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
+)
+def a_quorum_must_have_heard() -> None:
+    """Two broken links keep most from taking note of what one goes by."""
+
+    def wait_for_a_quorum(real, self, server):
+        quorums = Altered(self._quorums, contains_repairable=self._quorums.contains_quorum)
+        real(Altered(self, _quorums=quorums), server)
+
+    wrap(Lives._settle, wait_for_a_quorum)

@@ -1,0 +1,90 @@
+"""A broken store: which versions are kept, damaged objects, and data in the older format."""
+
+from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.replica import acceptance
+from qunfs.protocol.store import migration, versions
+from qunfs.protocol.store.held_object import HeldObject
+from qunfs.protocol.store.versions import VersionStore
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+SKIP = "docs/protocol.md, skip rule"
+KEPT = "docs/protocol.md, kept versions"
+DAMAGE = "docs/protocol.md, damaged objects"
+FORMATS = "docs/upgrade.md"
+
+RULES = "tests/protocol/test_rules_acceptance.py"
+VERSIONS = "tests/store/test_versions.py"
+DAMAGED = "tests/protocol/test_damaged.py"
+RELEASED = "tests/store/test_released.py"
+
+
+@mutant(
+    "the head falls back to the newest remaining version",
+    SKIP,
+    f"{RULES}::test_a_copy_removes_contenders_everywhere",
+    f"{VERSIONS}::test_the_head_follows_the_history",
+)
+def head_stays() -> None:
+    """The rows of a version that was skipped stay the object's state."""
+    returns(VersionStore._follow_head, None)
+
+
+@mutant(
+    "a version in a history is never collected", KEPT, f"{VERSIONS}::test_versions_of_the_history_are_never_collected"
+)
+def versions_of_histories_collected() -> None:
+    """The oldest versions go, in the history or not."""
+    replace(versions._needed_by, lambda history: {history.head.src})
+
+
+@mutant(
+    "what the next record builds on is kept",
+    KEPT,
+    "tests/protocol/test_hostile_input.py::test_the_version_that_an_update_is_conditioned_on_outlives_the_update",
+    f"{VERSIONS}::test_a_version_just_added_and_its_parent_are_not_collected_at_once",
+)
+def parents_of_new_versions_collected() -> None:
+    """A version that is about to be the base may go before it is."""
+    replace(versions._needed_soon, lambda added, history: {added.lt})
+
+
+@mutant("a record needs its version", KEPT, f"{VERSIONS}::test_a_history_needs_its_versions")
+def records_without_versions() -> None:
+    """A history may hold records whose versions are gone."""
+
+    def or_the_old_head(real, self, record):
+        try:
+            return real(self, record)
+        except VersionMissing:
+            return self.head
+
+    wrap(HeldObject._version_of, or_the_old_head)
+
+
+@mutant(
+    "what was damaged stays out of use",
+    DAMAGE,
+    f"{VERSIONS}::test_an_object_once_damaged_stays_out_of_use_and_others_do_not",
+)
+def damage_is_forgotten() -> None:
+    """After a restart a replica shows again what it can read of a damaged object, older than it was."""
+
+    def leave_no_mark(real, self, obj):
+        error = real(self, obj)
+        self._unmarked.remove(obj)
+        return error
+
+    wrap(VersionStore._damage, leave_no_mark)
+
+
+@mutant("damage stays with its object", DAMAGE, f"{DAMAGED}::test_what_follows_for_a_damaged_sibling_harms_nobody")
+def damaged_siblings_are_in_the_way() -> None:
+    """An update ends halfway because of a sibling that it does not touch."""
+    replace(acceptance.history_of_sibling, lambda store, obj: store.history(obj))
+
+
+@mutant("copies stand for what they copied", FORMATS, f"{RELEASED}::test_a_replica_has_what_it_had")
+def released_copies_stand_for_nothing() -> None:
+    """What is held only under a copy's name is not found under that of the version copied."""
+    returns(migration._stand_ins, ())
