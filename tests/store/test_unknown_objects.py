@@ -27,10 +27,10 @@ def ask(store: VersionStore, obj: int) -> None:
 
 
 def test_asking_for_unknown_objects_fills_no_memory(store: VersionStore) -> None:
-    before = len(store._known), len(store._turns), store._cached
+    before = len(store._known), len(store._eviction_queue), store._cached
     for obj in range(FIRST, FIRST + 10_000):
         ask(store, obj)
-    assert (len(store._known), len(store._turns), store._cached) == before
+    assert (len(store._known), len(store._eviction_queue), store._cached) == before
     assert len(store._unmade) < 100
 
 
