@@ -41,6 +41,10 @@ class _Contest:
         """The client in this place of the round takes its turn."""
         self.round, self.place, self.heard = turn, place, time
 
+    def is_held(self, turn: int, time: float) -> bool:
+        """A turn lasts no longer than its round, and ends early if its client falls silent."""
+        return self.round == turn and time - self.heard < _IDLE_S
+
     def note(self, client: int, time: float) -> None:
         """A client has asked."""
         if client not in self.present and len(self.present) >= _PLACES:
@@ -69,7 +73,7 @@ class Turns:
         for obj in objects:
             contest = self.contests.get(obj)
             if contest is None or contest.asker != client:
-                if self._asked[client] >= _OBJECTS_MAX:
+                if not self._may_ask_for_more(client):
                     continue
                 self._asked[client] += 1
                 if contest is None:
@@ -78,6 +82,10 @@ class Turns:
                     self._asked[contest.asker] -= 1
                     contest.asker = client
             contest.ends = time + _LAST_S
+
+    def _may_ask_for_more(self, client: int) -> bool:
+        """Each contest takes memory, so one client may begin only so many."""
+        return self._asked[client] < _OBJECTS_MAX
 
     def wait(self, client: int, objects: Sequence[int], time: float) -> float:
         """How long a client has to wait for its turn; 0 when it may go on, and takes it."""
@@ -90,8 +98,7 @@ class Turns:
         for contest in contests:
             contest.note(client, time)
         for contest in contests:
-            is_held = contest.round == turn and time - contest.heard < _IDLE_S
-            if is_held and _distance(contest.place, slot) < _distance(place, slot):
+            if contest.is_held(turn, time) and _distance(contest.place, slot) < _distance(place, slot):
                 rivals = {c for each in contests for c, at in each.present.items() if time - at < _PRESENT_S}
                 return _next_turn(client, rivals, slots) * SLOT_S - time
         for contest in contests:

@@ -1,7 +1,6 @@
 """Broken turns of clients that contend for an object, and the clock that they go by."""
 
 import inspect
-import math
 
 from qunfs.protocol.replica import turns
 from qunfs.protocol.replica.common_clock import CommonClock
@@ -75,7 +74,7 @@ def replicas_draw_places() -> None:
 @mutant("who is silent is passed over", TURNS, f"{TAKING}::test_who_is_silent_keeps_nobody_waiting")
 def silence_is_waited_for() -> None:
     """One request keeps everybody else waiting for a whole turn."""
-    turns._IDLE_S = math.inf  # type: ignore[misc]
+    replace(turns._Contest.is_held, lambda self, turn, time: self.round == turn)
 
 
 @mutant("who waits holds nothing", TURNS, f"{TAKING}::test_who_waits_for_one_object_holds_no_other")
@@ -100,7 +99,7 @@ def readers_take_no_turn() -> None:
 @mutant("turns are few and end", TURNS, f"{TAKING}::test_a_client_has_a_few_objects_go_by_turns_and_not_for_long")
 def turns_on_any_number_of_objects() -> None:
     """One client fills a replica's memory with objects that go by turns."""
-    turns._OBJECTS_MAX = 1 << 30  # type: ignore[misc]
+    returns(Turns._may_ask_for_more, True)
 
 
 @mutant("turns end", TURNS, f"{TAKING}::test_replicas_exchange_nothing_once_nobody_contends")
