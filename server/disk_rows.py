@@ -26,7 +26,7 @@ ROWS_MAX: Final = 8_192
 """Rows that wait in memory before they are applied, which then stalls a request for some 20 ms."""
 _ROWS_SURE: Final = 64
 _LOGGED_SURE: Final = 64 << 10
-"""So many rows, and bytes of the log, have blocks at first; twice as many when that is not enough, and so on."""
+"""Blocks are first reserved for this many rows and bytes of log, and doubled whenever that is not enough."""
 
 _APPLIED: Final = b"\x00journal"
 """The database's own row: the newest record of the log that it has, and the log's identity."""
@@ -129,7 +129,7 @@ class DiskRows:
         return self._table.room()
 
     def wait_for_room(self, wait: Callable[[], bool]) -> None:
-        """Have rows that there is no room for wait for as long as this says True."""
+        """On a full disk, keep retrying for as long as this callback returns True."""
         self._table.wait_for_room = wait
 
     def recovered(self) -> Sequence[bytes]:

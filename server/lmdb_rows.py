@@ -31,7 +31,10 @@ _LAST_BYTES: Final = RESERVE_BYTES // 4
 _PUT_BYTES: Final = 8192
 """What changing a row takes at most besides the value: a page copied and a page split."""
 _TAKEN_MIN: Final = 256 << 10
-"""So few bytes more are not worth asking for."""
+"""The smallest allocation worth asking for."""
+_MAP_FACTOR: Final = 4
+"""A new map is at least this many times as large as what is in use."""
+_STAT_BLOCK_BYTES: Final = 512
 _SLACK_BYTES: Final = 1 << 20
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 _DAMAGED: Final = (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError)
@@ -66,7 +69,7 @@ class LmdbRows:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._environment = self._open_environment(map_bytes_min)
             self._file = os.open(directory / "data.mdb", os.O_RDWR | os.O_CLOEXEC)
-            self._allocate(os.fstat(self._file).st_blocks * 512)  # what it had before is still there
+            self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)  # what it had before is still there
             self._make_room()
             if self._environment.info()["last_txnid"] == 0 and self._room() < _ROOM_AT_FIRST:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -75,10 +78,10 @@ class LmdbRows:
 
     def _open_environment(self, map_bytes_min: int) -> lmdb.Environment:
         data = self._directory / "data.mdb"
-        in_use = data.stat().st_blocks * 512 if data.exists() else 0
+        in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if data.exists() else 0
         return lmdb.open(
             str(self._directory),
-            map_size=max(map_bytes_min, 4 * in_use),
+            map_size=max(map_bytes_min, _MAP_FACTOR * in_use),
             mode=0o600,
             writemap=self._maps,
             sync=not self._maps,
@@ -212,7 +215,7 @@ class LmdbRows:
         size = self._environment.info()["map_size"]
         self._map_bytes = max(self._map_bytes, size)
         if 2 * (used + coming) > self._map_bytes:
-            self._map_bytes = max(2 * self._map_bytes, 4 * (used + coming))
+            self._map_bytes = max(2 * self._map_bytes, _MAP_FACTOR * (used + coming))
         wanted = self._map_bytes
         if used + coming + RESERVE_BYTES // 2 > self._allocated_bytes:
             wanted = max(used, self._allocated_bytes - kept)

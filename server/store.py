@@ -24,7 +24,7 @@ BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
 """The note of a replica that was started although it may have forgotten what it had answered."""
 _ROOM_AGAIN: Final = RESERVE_BYTES * 3 // 4
-"""So much there must be before a disk that was full is not any more."""
+"""Free space needed before a full disk stops counting as full."""
 _LEAST: Final = {Room.ENOUGH: RESERVE_BYTES // 2, Room.SHORT: RESERVE_BYTES // 4, Room.LOW: RESERVE_BYTES // 16}
 """How many bytes there are at least.  A removal takes some 400, so that there can be thousands below each."""
 
@@ -194,7 +194,7 @@ def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
 
 
 def _remove_mark(directory: Path) -> None:
-    """It goes by another name until it is needed again, when the disk may be full."""
+    """The marker is renamed and not removed: the disk may be full when it is needed again."""
     try:
         with contextlib.suppress(FileNotFoundError):
             (directory / "unclean").replace(directory / "clean")

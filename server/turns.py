@@ -5,7 +5,7 @@ ends when its time is over.  Mostly a round is one batch, with one commit: all f
 than fits into a turn keeps the rest for the next rounds, and its turns are a batch of their own, after the others have
 been answered.  Until all has been served nothing more is read from it, and its sockets push back.
 
-A frame is never interrupted.  Who kept others waiting with a long one waits until they have had as much time each.
+A frame is never interrupted.  After a long one, its sender waits until each of the others has had as much time.
 """
 
 import time
@@ -17,18 +17,18 @@ from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 
 TURN_S: Final = 0.002
-"""Some forty increments: as many as a busy mount has under way, and no time to wait for anybody."""
+"""About forty increments: as many as a busy mount has under way, yet too short for others to notice."""
 LONG_TURN_S: Final = 0.02
-"""For who has been alone for :data:`ALONE_AFTER_S`: larger batches need fewer commits."""
+"""For a principal that has been alone for :data:`ALONE_AFTER_S`: larger batches need fewer commits."""
 ALONE_AFTER_S: Final = 1.0
 STORE_S_PER_BYTE: Final = 20e-9
-"""What a commit takes for what has been sent, about, when it waits for the disk."""
+"""Roughly what each byte received adds to a commit that waits for the disk."""
 PUT_OFF_S: Final = 1.0
-"""How long a principal is not served that has asked for too much in vain; twice as long if it goes on at once,"""
+"""How long a principal that wastes work is not served; doubled if it carries on at once."""
 PUT_OFF_MAX_S: Final = 8.0
-"""and no longer than this."""
+"""The limit of that doubling."""
 FINISH_S: Final = 2.0
-"""For what has been read when the replica is told to stop: more than a moment's work is a flood."""
+"""Time to serve what was already read when the replica is told to stop; more than that is a flood."""
 
 Frame = tuple[Connection, bytes]
 
@@ -81,7 +81,7 @@ class Turns:
         clock: Callable[[], float] = time.monotonic,
         processor_clock: Callable[[], float] = time.thread_time,
     ) -> None:
-        """The second clock tells what turns cost; the first one, which costs less, when to look at it."""
+        """The second clock measures what turns cost; the first, which is cheaper to read, says when to consult it."""
         self._server, self._clock, self._processor_clock = server, clock, processor_clock
         self._principals: dict[Peer, _Principal] = {}
         self._of: dict[Connection, _Principal] = {}
@@ -161,7 +161,7 @@ class Turns:
     # ---- turns
 
     def _serve_at_once(self, batch: list[Frame], principal: _Principal) -> None:
-        """Serve the only frame there is, as mostly, with as little ado as there can be."""
+        """The fast path for the usual case: there is only one frame."""
         self._served = True
         if principal is not self._only:
             self._only = None  # so that who was alone is not any more

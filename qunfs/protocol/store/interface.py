@@ -23,7 +23,7 @@ Changes = dict[bytes, tuple[bytes | None, bytes | None]]
 """Per key that differs: the value before and the value after, None where the key is absent."""
 
 FlatChanges = list[bytes | None]
-"""The same one behind the other: key, before, after, key, before, after ..."""
+"""The same as one flat list: key, before, after, key, before, after ..."""
 
 KEY_BYTES_MAX: Final = 480
 """The longest key of an object's state: LMDB takes 511 bytes and the store puts 9 in front.  NFS names have 255."""
@@ -326,7 +326,7 @@ class StoreView(Protocol):
         """Add to it; nobody sees that before it is whole."""
 
     def give_up(self, building: Building) -> None:
-        """It will never be whole."""
+        """Discard a version that was being built."""
 
     def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
         """Hold it as one more version; one that is held already stays as it is."""
@@ -362,7 +362,7 @@ class StoreView(Protocol):
         """Note something that is to be durable with the next commit, or if it ``can_wait`` after write_notes."""
 
     def write_notes(self) -> None:
-        """Have notes that wait be durable with the next commit."""
+        """Make the next commit include the notes that could wait."""
 
     def commit(self) -> None:
         """Make everything so far durable.  Raises StorageError."""

@@ -1,6 +1,6 @@
-"""Which objects a store holds, a page at a time: for who looks for those that no name leads to any more.
+"""Which objects a store holds, a page at a time, for finding those that no name leads to any more.
 
-Nothing is taken into the store's memory for it: what is in use there has better reasons to be.
+Listing bypasses the store's cache, so that it does not evict the objects in use.
 """
 
 import struct

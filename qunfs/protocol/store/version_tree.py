@@ -38,7 +38,7 @@ def inverse(changes: Changes) -> Changes:
 
 
 def flattened(changes: Changes) -> FlatChanges:
-    """The same one behind the other."""
+    """Changes as one flat list: key, before, after, key ..."""
     flat: FlatChanges = []
     for key, (before, after) in changes.items():
         flat += (key, before, after)

@@ -100,6 +100,7 @@ CACHED_VERSIONS: Final = 400_000
 _UNMADE_MAX: Final = 64
 """Cached objects that do not exist yet: one is looked up several times while it is being created."""
 _FORMAT: Final = b"qunfs 4 "
+_GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
 _NOTE: Final = b"n"
 _NOTHING: Final[Difference] = {}
@@ -162,7 +163,7 @@ class VersionStore:
             for key, value in state.items():
                 self._genesis.put(_OBJECT.pack(b"r", obj) + key, value)
         initial = list(self._genesis.scan(b""))
-        digest = blake2b(msgpack.packb(initial), digest_size=16).digest()
+        digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = _FORMAT + digest
         found = self._rows.get(_META)
         if found is None:
