@@ -125,19 +125,39 @@ def test_a_complaint_is_explained_by_either_side() -> None:
         for victim in victims:
             trust.accuse(victim, reporter)
     trust.reconsider()
-    assert () in trust._explanations, "nobody need be left out if the two that complain refuse anyhow"
+    assert trust._explanations == [(0, 1)], "no correct server need be left out"
     assert trust.preference(0).view
 
 
 def test_who_refuses_for_no_reason_does_not_accept() -> None:
-    """Server 0 finds the MACs of 4 bad.  When 1 refuses too, whom all believe, 0 is needed and 4 is done without."""
+    """Server 0 finds the MACs of 4 bad, so either may lie.  When one of them refuses as well, that one does."""
+    for refusing in (0, 4):
+        trust = Trust(threshold(1))
+        trust.accuse(4, 0)
+        trust.reconsider()
+        assert trust._explanations == [(4,), (0,)]
+        trust.refused(1 << refusing, 0)
+        trust.reconsider()
+        assert trust._explanations == [(refusing,)]
+
+
+def test_an_explanation_has_no_more_liars_than_there_can_be() -> None:
+    """Server 0 issues a bad MAC to 1 and complains of 2.  To leave out 2 and not count on 1 would take two liars."""
     trust = Trust(threshold(1))
-    trust.accuse(4, 0)
+    trust.accuse(0, 1)
+    trust.accuse(2, 0)
     trust.reconsider()
-    assert () in trust._explanations
-    trust.refused(1 << 1, 0)
-    trust.reconsider()
-    assert trust._explanations == [(4,)]
+    assert trust._explanations == [(0,)]
+    assert trust.preference(0).to_ask[-1] == 0
+
+
+def test_servers_that_are_silent_in_turn_are_all_left_out() -> None:
+    trust = Trust(threshold(3))
+    trust.accuse(0, 9)
+    for server in (1, 2):
+        trust.refused(0, 1 << server)
+        trust.reconsider()
+    assert [server for server in range(16) if trust.left_out(server)] == [0, 1, 2]
 
 
 def test_what_other_clients_do_is_no_reason_to_doubt_others() -> None:

@@ -12,6 +12,7 @@ SIEGES = [
     Plan(0, malevolent=0, workload="siege"),
     Plan(1, mode="liveness", workload="siege"),
     Plan(3, 3, mode="liveness", workload="siege"),
+    Plan(1000368, 4, mode="liveness", workload="siege"),
     Plan(1, mode="liveness", levels=((0, 1), (0, 1)), workload="siege"),
 ]
 SNAPSHOTS = range(10)

@@ -81,6 +81,9 @@ class ClientContext:
     losses: dict[int, int] = field(default_factory=dict)
     """By object, roughly how often other clients were in the way; see :mod:`qunfs.protocol.client.contention`."""
 
+    efforts: dict[int, int] = field(default_factory=dict)
+    """By object, the requests since one was a METHOD that was done, or met another client."""
+
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""
         self.counters["backoffs"] += 1

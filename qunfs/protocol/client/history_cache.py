@@ -57,6 +57,7 @@ class HistoryCache:
     def __init__(self, quorums: QuorumSystem, trust: Trust, kept: int = OBJECTS_KEPT) -> None:
         self._trust, self._kept = trust, kept
         self._vector_bytes: Final = MAC_BYTES * quorums.n
+        self._everyone: Final = (1 << quorums.n) - 1
         self.changes = 0
         """How often what is held has changed."""
         self._objects: OrderedDict[int, list[Held]] = OrderedDict()
@@ -68,6 +69,13 @@ class HistoryCache:
     def histories(self, obj: int) -> dict[int, ReplicaHistory]:
         """The histories held of an object, by server."""
         return {server: held.history for held in self.of(obj) for server in servers_of(held.servers)}
+
+    def lacking(self, objects: Iterable[int]) -> int:
+        """The servers of which no history with MACs is held, for any of some objects."""
+        servers = 0
+        for obj in objects:
+            servers |= self._everyone & ~sum([held.servers for held in self.of(obj) if held.vectors])
+        return servers
 
     def authenticated(self, obj: int, least: bool = True) -> dict[int, ReplicaHistory]:
         """The histories that can be shown: held with MACs, and not left out for their server or their time.

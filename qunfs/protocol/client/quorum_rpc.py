@@ -21,7 +21,7 @@ from qunfs.protocol.model.parsing import (
     pending_vectors,
     reply_head_untrusted,
 )
-from qunfs.protocol.model.quorum import QuorumSystem, servers_of
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
 PROBE_MIN_S: Final = 0.05
 """No probe before this: a busy scheduler delays replies by tens of milliseconds."""
@@ -69,7 +69,7 @@ class Phase(metaclass=ABCMeta):
     """One round trip to a quorum: a subclass says what is asked and when the replies are enough."""
 
     __slots__ = (
-        "alike", "asked", "everyone", "expected", "is_for_one", "name", "number", "objects", "order",
+        "alike", "asked", "began", "everyone", "expected", "is_for_one", "name", "number", "objects", "order",
         "probe_at", "renewed", "replied", "replies", "resend_at", "resend_wait", "settle_at", "sufficient", "usual_s",
         "wanted",
     )  # fmt: skip
@@ -94,7 +94,7 @@ class Phase(metaclass=ABCMeta):
         """Whether the MACs that it began with have become invalid."""
         self.asked: dict[int, float] = {}
         self.number = self.wanted = self.sufficient = 0
-        self.probe_at = self.resend_at = 0.0
+        self.began = self.probe_at = self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
         self.usual_s = 0.0
@@ -103,6 +103,10 @@ class Phase(metaclass=ABCMeta):
     @abstractmethod
     def message(self, server: int) -> bytes:
         """The request for a server."""
+
+    def patience_s(self) -> float:
+        """How long after its beginning the final judgement waits for the silent, even if they are known to be slow."""
+        return 0.0
 
     def put_off(self) -> int:
         """The servers that have replied that they cannot answer now, and are to be asked again."""
@@ -246,7 +250,7 @@ class QuorumRpc:
     def start(self, phase: Phase, now: float) -> None:
         """Begin a phase."""
         self._number(phase)
-        phase.resend_at = now + phase.resend_wait
+        phase.began, phase.resend_at = now, now + phase.resend_wait
         phase.sufficient = self._quorums.q if self._quorums.q < len(phase.order) else len(phase.order)
         phase.wanted = len(phase.order) if phase.everyone else phase.sufficient
         self.counters["round_trips"] += 1
@@ -345,6 +349,10 @@ class QuorumRpc:
         phase.note_new()
         outcome = phase.judge(False)
         if outcome is None and (now >= phase.settle_at or self._final(phase, now)):
+            until = phase.began + phase.patience_s()
+            if now < until and mask_of(list(self.reachable)) & ~phase.replied:
+                phase.settle_at = until
+                return
             phase.settle_at = math.inf
             outcome = phase.judge(True)
             if outcome is not None:

@@ -55,6 +55,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
             continue
         if isinstance(plan, Stuck):
             context.counters["stuck"] += 1
+            _note_missing_histories(context, need)
             continue
         context.counters["repairs"] += 1
         if isinstance(plan, Inline):
@@ -69,7 +70,17 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
 class _Progress:
     """How a repair has gone so far, and what follows for its next step: whether to pause, to read, to ask everyone."""
 
-    __slots__ = ("_context", "_done", "_too_late", "_until_turn_s", "_waited_at", "contended", "cuts_chain", "steps")
+    __slots__ = (
+        "_context",
+        "_done",
+        "_is_alone",
+        "_too_late",
+        "_until_turn_s",
+        "_waited_at",
+        "contended",
+        "cuts_chain",
+        "steps",
+    )
 
     def __init__(self, context: ClientContext) -> None:
         self._context: Final = context
@@ -79,6 +90,8 @@ class _Progress:
         self._waited_at = 0
         """The step after which the client last waited for its turn; 0 if it never has."""
         self._until_turn_s = 0.0
+        self._is_alone = False
+        """Whether only servers hold it up: a pause and a read would let them take back what they have accepted."""
         self._done = self._too_late = self.contended = False
 
     def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
@@ -88,6 +101,7 @@ class _Progress:
     def note_outcome(self, done: bool, phase: UpdateRound, objects: frozenset[int]) -> None:
         """A request has ended.  A failure counts as a loss unless it was another client's turn."""
         self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
+        self._is_alone = done and phase.is_careful
         self._until_turn_s = 0.0 if done else phase.turn()
         if not done and not self._until_turn_s:
             lost(self._context, objects)
@@ -98,10 +112,12 @@ class _Progress:
 
     def has_current_histories(self) -> bool:
         """Whether the last request succeeded and no pause will make its replies stale."""
-        return self._done and (self.steps < _USUAL_STEPS or self._waited_at > 0)
+        return self._done and (self.steps < _USUAL_STEPS or self._waited_at > 0 or self._is_alone)
 
     def is_held_up(self) -> bool:
         """Whether the repair takes more steps than usual, or has to wait for its turn."""
+        if self._done and self._is_alone and not self._waited_at:
+            return False
         return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
 
     def asks_everyone(self) -> bool:
@@ -125,6 +141,13 @@ class _Progress:
     def _stretch(self) -> int:
         """Back off for longer after a refusal for late timestamps, which only time can cure."""
         return self._context.trust.stretch() if self._too_late else 1
+
+
+def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> None:
+    """With some servers left out, one more that is silent when read leaves no view: other servers must be doubted."""
+    if context.trust.disputed:
+        context.trust.refused(0, context.cache.lacking(objects))
+        context.trust.reconsider(in_vain=False)
 
 
 def _fit_one_read(objects: frozenset[int]) -> bool:

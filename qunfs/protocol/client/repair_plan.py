@@ -342,7 +342,7 @@ class Planner:
         number = _plan_number(steps, len(groups) + (len(together) > 1))
         chosen = groups[number % len(groups)]
         inline = next((source for lacking, _, source in barriers if lacking == chosen), None)
-        if inline is not None and inline != ZERO and _may_repair_inline(steps):
+        if inline is not None and inline != ZERO and _may_repair_inline(steps) and not self._trust.disputed:
             hosts = _holders(inline, held)
             if self._quorums.contains_repairable(hosts):  # with fewer hosts, too few may vouch for it
                 return Inline(inline, hosts)

@@ -30,8 +30,10 @@ _LATE_FOR_NS: Final = 60 * 1_000_000_000
 _DOUBLINGS_MAX: Final = 16
 _STRETCHES_MAX: Final = 3
 """Doublings of a repair's pause while it waits for clocks: up to 1.5 s, which bounds the time wasted."""
-_EXPLANATIONS_MAX: Final = 64
-"""Explanations looked at: any one will do until more is known."""
+_EXPLANATIONS_MAX: Final = 256
+"""Explanations looked at: all that there are with up to eight faulty servers."""
+_EXPLANATIONS_TRIED: Final = 4
+"""The most plausible ones are tried in turn while nothing new is learnt."""
 _PARDONED_FOR: Final = 16
 """Operations after which a server may be pardoned for the second time; twice as many for the third, and so on."""
 
@@ -66,12 +68,12 @@ class Trust:
         """The same as long as doubts may help: one of each such pair lies."""
         self._refusing = 0
         """The servers that took no request although nothing that they have shown or said was in its way."""
-        self._late_ones = 0
-        """Those that did not reply to the last one: liars, or servers that have something to fetch."""
+        self._late_ones = self._late_before = 0
+        """Those that did not reply to the last one, and to any: faulty servers, or such as have something to fetch."""
         self._learnt = False
         """Whether something has been learnt since the explanations were worked out."""
         self._explanations: list[tuple[int, ...]] = [()]
-        """Sets of servers without whose histories a quorum has no reason to refuse, the most plausible first."""
+        """Sets of servers that may be the faulty ones, the most plausible first."""
         self._futile = 0
         self._doubted: tuple[int, ...] = ()
         """One of these sets; never so many that no quorum is left."""
@@ -111,9 +113,9 @@ class Trust:
         shown = [s for s in to_show if not self.left_out(s)]
         return Preference(tuple(to_ask), tuple(to_show), next(self._quorums.views_within(shown, 1), 0))
 
-    def _rank_to_ask(self, server: int) -> tuple[bool, int]:
+    def _rank_to_ask(self, server: int) -> tuple[bool, bool, int]:
         """Only orders of magnitude of suspicion count: the reporter of a bad MAC is suspected along with its issuer."""
-        return self.evidence.is_proven(server), self.suspicion.get(server, 0).bit_length() // 2
+        return self.evidence.is_proven(server), self.left_out(server), self.suspicion.get(server, 0).bit_length() // 2
 
     def _rank_to_show(self, server: int) -> tuple[bool, int, bool]:
         return self.evidence.is_proven(server), self.suspicion.get(server, 0), server not in self._reachable
@@ -176,10 +178,11 @@ class Trust:
 
     def refused(self, servers: int, late: int) -> None:
         """These took no request although they had no complaint and had shown nothing later; others said nothing."""
-        if servers & ~self._refusing or late & ~self._late_ones:
+        if servers & ~self._refusing or late & ~self._late_before:
             self._learnt = True
         self._refusing |= servers
         self._late_ones = late
+        self._late_before |= late
 
     def denied(self, server: int) -> None:
         """A server says that it has accepted what its histories do not show."""
@@ -235,21 +238,25 @@ class Trust:
         """
         self._reporters.clear()
         self._disputes.clear()
+        self._late_before = 0
         self._refusing, self._futile, self._explanations = 0, 0, [()]
 
     def _presumed_refusing(self) -> list[int]:
         """Sets of servers that an explanation should not count on to accept, the most cautious guess first."""
-        return [self._refusing | self._late_ones, self._refusing, 0]
+        return [self._refusing | self._late_before, self._refusing | self._late_ones, self._refusing, 0]
 
     def _explain(self) -> list[tuple[int, ...]]:
+        if not self._disputes:
+            return [()]
         everyone = (1 << self._quorums.n) - 1
         disputes = sorted(self._disputes.items(), key=lambda d: d[1].bit_count(), reverse=True)
         for refusing in self._presumed_refusing():
-            covers = _covers(disputes, everyone, everyone & ~refusing, self._quorums)
-            found = sorted(set(islice(covers, _EXPLANATIONS_MAX)), key=self._plausibility)
+            trusted = islice(_undisputed(disputes, everyone & ~refusing, self._quorums), _EXPLANATIONS_MAX)
+            found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
             if found:
                 self._refusing &= refusing  # not all of them lie when there is no such set: somebody else was there
-                return found
+                self._late_before &= refusing
+                return found[:_EXPLANATIONS_TRIED]
         self._disputes.clear()  # more servers are faulty than may be, or keys have changed
         return [()]
 
@@ -409,21 +416,21 @@ def _can_spare(quorums: QuorumSystem, servers: int, server: int) -> bool:
     return quorums.contains_quorum(servers & ~(1 << server))
 
 
-def _covers(
-    disputes: Sequence[tuple[int, int]], shown: int, accepting: int, quorums: QuorumSystem
-) -> Iterator[tuple[int, ...]]:
-    """Sets of servers so that a quorum that is left can be shown to a quorum that has said nothing against its MACs.
+def _undisputed(disputes: Sequence[tuple[int, int]], trusted: int, quorums: QuorumSystem) -> Iterator[int]:
+    """The parts of some servers that hold a quorum and have no dispute among them, as the correct servers do.
 
     ``disputes`` are issuers with those that found their MACs bad: do without the issuer, or without all of these.
     """
-    if not quorums.contains_quorum(accepting):
+    if not quorums.contains_quorum(trusted):
         return
     for place, (issuer, reporters) in enumerate(disputes):
-        if reporters & accepting:
-            rest = disputes[place + 1 :]
-            if _can_spare(quorums, shown, issuer):
-                for cover in _covers(rest, shown & ~(1 << issuer), accepting, quorums):
-                    yield tuple(sorted((issuer, *cover)))
-            yield from _covers(rest, shown, accepting & ~reporters, quorums)
+        if trusted >> issuer & 1 and reporters & trusted:
+            for side in _sides(issuer, reporters):
+                yield from _undisputed(disputes[place + 1 :], trusted & ~side, quorums)
             return
-    yield ()
+    yield trusted
+
+
+def _sides(issuer: int, reporters: int) -> list[int]:
+    """Who may be lying in a dispute."""
+    return [1 << issuer, reporters]

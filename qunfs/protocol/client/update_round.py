@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from qunfs.protocol.client.context import ClientContext, Step
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
@@ -29,6 +29,11 @@ TURN_MAX_S: Final = 1.0
 """The longest that a client waits for its turn before it asks again: liars have a say in the wait."""
 _WAIT_DIGITS: Final = 9
 """Digits read of the microseconds in a BUSY reply; a liar may send any number of them."""
+_USUAL_EFFORT: Final = 3
+"""A METHOD, a barrier and a copy.  A client that needs more, and meets no other, is held up by servers."""
+_PATIENCE_DOUBLINGS: Final = 6
+"""Of SETTLE_MIN_S: to 0.64 s, in which a server can fetch a version although the first two that it asks are silent."""
+_EFFORTS_KEPT: Final = 4_096
 _NAMES: Final = {kind: kind.name for kind in Kind}
 
 
@@ -36,8 +41,8 @@ class UpdateRound(Phase):
     """A phase that has a candidate accepted; what is sent is a subclass's."""
 
     __slots__ = (
-        "_answer_needed", "_cache", "_quorums",
-        "agreed", "candidate", "contended", "denied", "later", "too_late",
+        "_answer_needed", "_cache", "_effort", "_quorums",
+        "agreed", "candidate", "contended", "denied", "is_careful", "is_final", "later", "too_late", "unknown",
     )  # fmt: skip
 
     def __init__(
@@ -50,12 +55,22 @@ class UpdateRound(Phase):
         expected: tuple[ReplicaHistory, ...] = (),
     ) -> None:
         order = context.trust.preference(home).to_ask
-        super().__init__(name, order, (candidate.objects,), expected, everyone)
+        effort = context.efforts.get(candidate.objects[0], 0) if context.efforts else 0
+        is_careful = _calls_for_care(effort)
+        super().__init__(name, order, (candidate.objects,), expected, everyone or is_careful)
+        self._effort = effort
+        self.is_careful = is_careful
+        """Whether all servers are heard, and the client learns from them even if a quorum accepts."""
+        self.is_final = False
+        """Whether those that have not replied have had their time."""
         self._quorums: QuorumSystem = context.quorums
         self._cache: HistoryCache = context.cache
         self._answer_needed = name == "METHOD"
         self.candidate = candidate
-        self.later = _later(context, candidate) if context.trust.disputed else 0
+        refusals_matter = is_careful or context.trust.disputed
+        self.unknown = context.cache.lacking(candidate.objects) if refusals_matter else 0
+        """The servers of which no history is held: they may have a reason to refuse."""
+        self.later = _later(context, candidate) if refusals_matter else 0
         """The servers that have shown something later, and so must refuse it; looked for only when that matters."""
         self.agreed = 0
         """Those that have accepted or answered."""
@@ -91,7 +106,37 @@ class UpdateRound(Phase):
             votes[vote] = votes.get(vote, 0) | servers
         self.agreed = accepted | answered
         other = self.replied & ~self.agreed
-        return self._outcome(accepted, answered, other, votes, final)
+        self.is_final = final
+        outcome = self._outcome(accepted, answered, other, votes, final)
+        if self.is_careful and outcome is not None and not final and self._hears_the_rest(outcome):
+            return None
+        return outcome
+
+    def _hears_the_rest(self, outcome: Outcome) -> bool:
+        """Liars that reply first could otherwise end each round before their victims complain."""
+        return not self.ends_update(outcome.done) and not self.meets_others()
+
+    def ends_update(self, done: bool) -> bool:
+        """Whether it is a METHOD, and done."""
+        return done and self._answer_needed
+
+    def patience_s(self) -> float:
+        """Ever more while all hangs on silent servers that may be fetching a version: asking anew would not help."""
+        if not self.is_careful or self.meets_others():
+            return 0.0
+        quorum, silent = self._quorums.contains_quorum, mask_of(list(self.asked)) & ~self.replied
+        if self.candidate.kind is Kind.BARRIER or quorum(self.agreed) or not quorum(self.agreed | silent):
+            return SETTLE_MIN_S
+        return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _PATIENCE_DOUBLINGS))
+
+    def taken_back(self) -> int:
+        """The servers that accept, and show histories on which the next step cannot build."""
+        servers = 0
+        for reply, mask in self.update_replies():
+            for history, vector in reply.histories if reply.status is Status.ACCEPTED else ():
+                if history is None or not vector or history.latest != self.candidate:
+                    servers |= mask
+        return servers
 
     def _outcome(
         self, accepted: int, answered: int, other: int, votes: dict[tuple[Status, Code, bytes], int], final: bool
@@ -202,8 +247,11 @@ def adopt(context: ClientContext, plan: Inline, home: int, everyone: bool) -> Se
 def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     context.counters[phase.name.lower()] += 1
     outcome: Outcome = yield phase
-    if not outcome.done or len(phase.alike) > 1:
-        _note_complaints(context, phase, outcome.done)
+    ends_update = phase.ends_update(outcome.done)
+    if context.efforts or not ends_update:
+        _count_effort(context.efforts, phase, ends_update)
+    if not outcome.done or len(phase.alike) > 1 or (phase.is_careful and not ends_update):
+        _note_complaints(context, phase, ends_update if phase.is_careful else outcome.done)
         if outcome.done:
             context.trust.contradicted(phase.contradicted(outcome))
     for server in servers_of(phase.denied):
@@ -212,8 +260,28 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     return outcome, phase
 
 
+def _calls_for_care(effort: int) -> bool:
+    return effort >= _USUAL_EFFORT
+
+
+def _count_effort(efforts: dict[int, int], phase: UpdateRound, ends_update: bool) -> None:
+    if len(efforts) > _EFFORTS_KEPT:
+        efforts.clear()
+    is_over = ends_update or (_must_be_accepted(phase) and phase.meets_others())
+    for obj in phase.candidate.objects:
+        if is_over:
+            efforts.pop(obj, None)
+        else:
+            efforts[obj] = efforts.get(obj, 0) + 1
+
+
+def _must_be_accepted(phase: UpdateRound) -> bool:
+    """Whether a correct server that has nothing later accepts.  One that is behind refuses an inline repair."""
+    return not isinstance(phase, _Adoption)
+
+
 def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> None:
-    """Record the servers' complaints; unless the phase is done, drop the histories whose MACs were refused.
+    """Record the servers' complaints; unless all is ``done``, learn from them and from refusals whom to leave out.
 
     Nobody can tell who of two lies when one finds the other's MAC bad (section 3.5).
     """
@@ -229,19 +297,23 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
             if bad and not done:
                 trust.suspect(reporter)
                 for obj, issuer in sorted(bad):
-                    if issuer != reporter:
+                    if issuer != reporter and _is_counted_on(trust, reporter):
                         context.cache.forget(obj, issuer)
             hindered |= bool(bad) or trust.met_late
             complained |= 1 << reporter if bad or void or trust.met_late else 0
     if done:
         return
     phase.contended = phase.meets_others()
-    if trust.disputed and not phase.contended:
-        trust.refused(
-            phase.replied & ~(phase.agreed | phase.later | complained), mask_of(list(phase.asked)) & ~phase.replied
-        )
+    if trust.disputed and not phase.contended and _must_be_accepted(phase):
+        refusing = (phase.replied & ~phase.agreed | phase.taken_back()) & ~(phase.later | phase.unknown | complained)
+        trust.refused(refusing, (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0)
     if hindered or trust.disputed:
         trust.reconsider(in_vain=not phase.contended)
+
+
+def _is_counted_on(trust: Trust, reporter: int) -> bool:
+    """A server that is left out could otherwise have the client drop its histories, and read anew, after each step."""
+    return not trust.left_out(reporter)
 
 
 def _bad_macs(trust: Trust, reply: UpdateReply) -> set[tuple[int, int]]:

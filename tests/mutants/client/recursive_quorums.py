@@ -7,7 +7,7 @@ from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 from tests.mutants.client._patches import any_q_servers_will_do, replace_on_quorums
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.patching import returns, wrap
 
 GROUPS = "paper 3.3, recursive thresholds"
 
@@ -84,11 +84,7 @@ def probing_by_number() -> None:
 )
 def doubted_by_number() -> None:
     """As many servers may be doubted as a quorum leaves out, whichever they are."""
-    replace(
-        server_choice._can_spare,
-        lambda quorums, servers, server: (servers & ~(1 << server)).bit_count() >= quorums.q,
-        inside=server_choice._covers,
-    )
+    any_q_servers_will_do(inside=server_choice._undisputed)
 
 
 @mutant("evidence is of a quorum", GROUPS, f"{CLIENT}::test_evidence_grows_from_a_quorum")

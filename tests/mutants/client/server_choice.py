@@ -99,12 +99,7 @@ def suspicion_has_no_effect() -> None:
 )
 def only_issuers_are_doubted() -> None:
     """Whoever's MACs are refused is done without, and those who refuse them never are."""
-
-    def of_all_issuers(real, disputes, shown, accepting, quorums):
-        accused = {issuer for issuer, reporters in disputes if reporters & accepting}
-        return (cover for cover in real(disputes, shown, accepting, quorums) if set(cover) == accused)
-
-    wrap(server_choice._covers, of_all_issuers)
+    replace(server_choice._sides, lambda issuer, reporters: [1 << issuer])
 
 
 @mutant(
