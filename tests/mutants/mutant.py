@@ -1,15 +1,8 @@
-"""What a mutant is, and the ways to break one production function in the running process.
+"""What a mutant is; :mod:`tests.mutants.patching` has the ways to make one."""
 
-The *code* of a function is exchanged and not its name: whoever has imported the function, or holds a bound method of
-it, runs the mutated one.  Nothing is written to a file.
-"""
-
-import inspect
-import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass
-from types import CodeType, FunctionType
-from typing import Any, Final
+from typing import Final
 
 
 @dataclass(frozen=True)
@@ -48,35 +41,3 @@ def mutant(
         return patch
 
     return decorate
-
-
-class PatchPointMoved(Exception):
-    """The production code no longer has what a mutant changes: the mutant is to be adapted."""
-
-
-def become(function: Any, other: Callable[..., Any]) -> None:
-    """Have a function do what another does; the other sees the globals of the first one's module."""
-    _plain(function).__code__ = _plain(other).__code__
-
-
-def rewrite(function: Any, *changes: tuple[str, str]) -> None:
-    """Exchange pieces of a function's source, each of which must occur in it exactly once."""
-    target = _plain(function)
-    source = textwrap.dedent(inspect.getsource(target))
-    for old, new in changes:
-        if source.count(old) != 1:
-            raise PatchPointMoved(f"{target.__qualname__} has {old!r} {source.count(old)} times")
-        source = source.replace(old, new)
-    target.__code__ = _code_in(compile(source, target.__code__.co_filename, "exec"), target.__name__)
-
-
-def _plain(function: Any) -> FunctionType:
-    function = inspect.unwrap(getattr(function, "__func__", function))
-    assert isinstance(function, FunctionType)
-    return function
-
-
-def _code_in(module: CodeType, name: str) -> CodeType:
-    found = [const for const in module.co_consts if isinstance(const, CodeType) and const.co_name == name]
-    assert len(found) == 1
-    return found[0]

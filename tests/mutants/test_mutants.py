@@ -9,9 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.__main__ import main
 from tests.mutants.catalogue import MUTANTS
-from tests.mutants.mutant import Mutant, PatchPointMoved, rewrite
+from tests.mutants.mutant import Mutant
+from tests.mutants.patching import replace as replace_function
+from tests.mutants.patching import wrap
 from tests.mutants.running import try_mutant
 
 ROOT = Path(__file__).parents[2]
@@ -58,12 +61,24 @@ def _add(one: int, other: int) -> int:
     return one + other
 
 
-def test_a_patch_point_that_moved_is_not_a_dead_mutant() -> None:
-    with pytest.raises(PatchPointMoved):
-        rewrite(_add, ("one - other", "one"))
-    assert _add(1, 2) == 3
-    rewrite(_add, ("one + other", "one - other"))
-    assert _add(1, 2) == -1
+def _double(one: int) -> int:
+    return _add(one, one)
+
+
+def test_a_function_can_be_replaced_for_one_caller() -> None:
+    wrap(_add, lambda real, one, other: -real(one, other), inside=_double)
+    assert (_add(1, 2), _double(2)) == (3, -4)
+
+
+def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
+    def with_other_parameters() -> None:
+        replace_function(VersionStore.roll, lambda self: None)
+
+    unfit = Mutant("unfit", "none", "nowhere", with_other_parameters, ("tests/protocol/test_roll.py",))
+    monkeypatch.setitem(MUTANTS, unfit.name, unfit)
+    verdict = try_mutant(unfit, 0)
+    assert verdict.word == "NOT TRIED"
+    assert "the replacement of VersionStore.roll" in verdict.how
 
 
 def test_the_mutants_that_the_documentation_names_exist() -> None:
