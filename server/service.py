@@ -119,6 +119,11 @@ class Service:
 
     # ---- life
 
+    @property
+    def cluster(self) -> Cluster:
+        """What this replica goes by now."""
+        return self._cluster
+
     def begin(self) -> None:
         """Have the replica ask the others first what they know of it."""
         self._replica.begin()
@@ -435,6 +440,15 @@ def _rebuild(cluster: Cluster, server: int) -> str:
     return f"qunfs rebuild {shlex.quote(str(cluster.directory))} --server {server} --from-nothing"
 
 
+class _CarriedOver:
+    """What a replica keeps when it starts again within its process."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        """The last version that it took over: the first one may have keys that were revoked since."""
+        self.shunned: dict[Peer, float] = {}
+
+
 def run(
     cluster: Cluster,
     server: int,
@@ -447,13 +461,13 @@ def run(
 
     ``replica_factory`` takes what :class:`Replica` takes.  Raises QunfsError when it could not even start.
     """
-    shunned: dict[Peer, float] = {}
+    carried = _CarriedOver(cluster)
     while True:
         try:
-            return _run_once(cluster, server, durability, accept_loss, replica_factory, shunned)
+            return _run_once(carried, server, durability, accept_loss, replica_factory)
         except Stumbled as error:
             log.error("%s: server %d starts again without it; this is a bug", error, server, exc_info=error.__cause__)
-            shunned[error.peer] = time.monotonic() + SHUNNED_S
+            carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
         except Outdated as error:
             kept = set_aside(cluster.data_directory(server))
             log.error("%s; server %d fetches it from the others, and the old data is kept in %s", error, server, kept)
@@ -462,20 +476,20 @@ def run(
 
 
 def _run_once(
-    cluster: Cluster,
+    carried: _CarriedOver,
     server: int,
     durability: Durability,
     accept_loss: bool,
     replica_factory: ReplicaFactory,
-    shunned: Mapping[Peer, float],
 ) -> int:
+    cluster = carried.cluster
     genesis = cluster.genesis
     rows = genesis_rows(genesis.uid, genesis.gid, genesis.mode, genesis.time_ns)
     store = open_store(cluster.data_directory(server), rows, durability, accept_loss)
     clean = True
     service = None
     try:
-        service = Service(cluster, server, store, durability, replica_factory, shunned)
+        service = Service(cluster, server, store, durability, replica_factory, carried.shunned)
         service.begin()
         service.listen()
         garbage_collection.collect_rarely()
@@ -484,6 +498,7 @@ def _run_once(
         clean = True
     except (Outdated, Stumbled):
         assert service is not None
+        carried.cluster = service.cluster
         service.close()
         raise
     except DataLost:
