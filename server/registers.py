@@ -4,13 +4,15 @@ The files are made by the first write.  When they fail, the registers are out of
 """
 
 import logging
+import shutil
+import struct
 from typing import Final
 
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
-from qunfs.registers.messages import OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
+from qunfs.registers.messages import DISK_FULL, OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from server.disk_rows import DiskRows
@@ -20,6 +22,8 @@ log = logging.getLogger("qunfs.server")
 
 REOPEN_S: Final = 10.0
 """How long after a failure the files are tried again."""
+_ROOM_AT_FIRST: Final = 4 * RESERVE_BYTES
+"""With less room no files are made: their log and reserve would take the last that the file system has."""
 _LOOK_S: Final = 1.0
 """How often to look whether the disk has room."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
@@ -50,7 +54,7 @@ class RegisterService:
             raise MalformedMessage("only clients use registers")
         try:
             reply = self._reply(connection.peer.index, payload, now, wall_ns)
-        except (OSError, StorageError) as error:
+        except (OSError, StorageError, ValueError, struct.error) as error:  # the last two from damaged rows
             self._fail(error, now)
             return
         self._replies.append((connection, reply))
@@ -91,8 +95,11 @@ class RegisterService:
             kind, number, _, _, _ = parse_request_untrusted(payload)
             if now < self._reopen_at:
                 return pack_reply(number, OUT_OF_ORDER)
-            if kind == READ and not self._directory.exists():
-                return pack_reply(number, OK)
+            if not self._directory.exists():
+                if kind == READ:
+                    return pack_reply(number, OK)
+                if shutil.disk_usage(self._directory.parent).free < _ROOM_AT_FIRST:
+                    return pack_reply(number, DISK_FULL)
             self._rows = DiskRows(self._directory, self._durability)
             self._server = self._serve(Table(self._rows))
             self._rows.sync()  # what a killed process had left to the kernel is about to be acknowledged

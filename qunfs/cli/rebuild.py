@@ -120,6 +120,8 @@ def _forget(loaded: "Cluster", server: int) -> None:
     if loaded.data_directory(server).exists():
         aside = set_aside(loaded.data_directory(server))
         say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is whole again")
+        if (aside / loaded.registers_directory(server).name).exists():
+            say("its registers are not rebuilt: it counts as faulty for each until that is written again")
 
 
 async def _follow(core: "QuClient", server: int, show: "Callable[[str], None]") -> int:

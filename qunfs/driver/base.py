@@ -130,6 +130,7 @@ class Driver(ABC, Generic[M]):
         """
         pumping = trio.CancelScope(shield=outlasts_cancellation)
 
+        @trio.lowlevel.enable_ki_protection  # Ctrl-C is for the block
         async def pump() -> None:
             with pumping:
                 await self.pump()
@@ -305,7 +306,7 @@ class Driver(ABC, Generic[M]):
                 await self._pass_by_trio()
         finally:
             del self._waiters[ticket]
-            if waiter.completion is None:
+            if waiter.completion is None and not self._is_closed:
                 self._client.cancel(ticket, time.monotonic())
                 self._after_activity()
                 self._wake_pump()
@@ -461,6 +462,9 @@ class Driver(ABC, Generic[M]):
             await self._all_heard_of.wait()
 
     def close(self) -> None:
-        """End all connections."""
+        """End all connections; tasks that still wait get OperationGivenUp."""
         self._is_closed = True
+        for waiter in self._waiters.values():
+            if waiter.event is not None:
+                waiter.event.set()
         self._reactor.close()

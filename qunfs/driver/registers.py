@@ -61,10 +61,12 @@ class Registers(Driver[RegisterClient]):
 
     async def flush(self, timeout_s: float = FLUSH_S) -> list[int]:
         """Wait until all servers have the writes that are on their way; those that lack some when the time is over."""
+        channels = self._client.channels
+        last = channels.last
         with trio.move_on_after(timeout_s):
-            while self._client.channels.lacking():  # noqa: ASYNC110 - spares each acknowledgement a look for waiters
+            while channels.lacking(last):  # noqa: ASYNC110 - spares each acknowledgement a look for waiters
                 await trio.sleep(_FLUSH_LOOK_S)
-        return self._client.channels.lacking()
+        return channels.lacking(last)
 
     def statistics(self) -> dict[str, int]:
         """Counters since the start: operations, round trips, requests, bytes."""
@@ -86,6 +88,8 @@ class Registers(Driver[RegisterClient]):
             return "writes are under way"
         oldest = rounds[0]
         missing = "; ".join(f"{server}: {self._down.get(server, 'no answer')}" for server in oldest.silent())
+        if oldest.reasons():
+            missing += f"; {oldest.reasons()}"
         return f"{len(oldest.answers)} servers answer and {oldest.needed()} are needed; missing {missing}"
 
 

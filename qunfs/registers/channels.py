@@ -6,6 +6,7 @@ promise both finite memory and progress.  They keep to the memory.
 """
 
 import math
+from collections import OrderedDict
 from typing import Final
 
 from qunfs.protocol.model.errors import OperationRefused
@@ -30,10 +31,16 @@ class _Channel:
     """The numbers of the writes for one server."""
 
     def __init__(self) -> None:
-        self.queued: Final[dict[int, None]] = {}
-        self.sent: Final[dict[int, None]] = {}
+        self.queued: Final[OrderedDict[int, None]] = OrderedDict()
+        self.sent: Final[dict[int, bytes]] = {}
+        """With the key of each."""
+        self.owed_from: Final[dict[bytes, int]] = {}
+        """By key the number from which on the server may lack writes."""
         self.resend_at = math.inf
         self.resend_wait = RESEND_FIRST_S
+
+    def is_owed(self, last: int) -> bool:
+        return any(number <= last for number in self.owed_from.values())
 
 
 class ReliableChannels:
@@ -45,18 +52,17 @@ class ReliableChannels:
         self._by_key: Final[dict[bytes, _Write]] = {}
         self._by_number: Final[dict[int, _Write]] = {}
         self._backlog_bytes = 0
+        self.last = 0
+        """The number of the newest write."""
 
     def under_way(self, key: bytes) -> bytes:
         """The record that is being delivered to a register, if there is one."""
         write = self._by_key.get(key)
         return NEVER_WRITTEN if write is None else write.record
 
-    def lacking(self) -> list[int]:
-        """The servers that have not acknowledged everything."""
-        return [server for server, channel in enumerate(self._channels) if self._is_owed(channel)]
-
-    def _is_owed(self, channel: _Channel) -> bool:
-        return bool(channel.queued) or any(number in self._by_number for number in channel.sent)
+    def lacking(self, last: int) -> list[int]:
+        """The servers that have not acknowledged all writes up to the one with this number."""
+        return [server for server, channel in enumerate(self._channels) if channel.is_owed(last)]
 
     def send(self, number: int, key: bytes, record: bytes, now: float) -> None:
         """Have a record reach all servers.  Raises OperationRefused, and sends nothing, when it cannot be kept."""
@@ -67,9 +73,11 @@ class ReliableChannels:
         if older is not None:
             self._drop(older)
         self._by_key[key] = self._by_number[number] = _Write(number, key, record, (1 << len(self._channels)) - 1)
+        self.last = number
         self._backlog_bytes += cost(key, len(record))
         for server, channel in enumerate(self._channels):
             channel.queued[number] = None
+            channel.owed_from.setdefault(key, number)
             self._fill_window(server, now)
 
     def acknowledged(self, server: int, number: int, now: float) -> None:
@@ -77,10 +85,13 @@ class ReliableChannels:
         channel, write = self._channels[server], self._by_number.get(number)
         if write is not None:
             channel.queued.pop(number, None)
+            channel.owed_from.pop(write.key, None)
             write.lacking &= ~(1 << server)
             if not write.lacking:
                 self._drop(write)
-        channel.sent.pop(number, None)
+        key = channel.sent.pop(number, b"")
+        if key in channel.owed_from:
+            channel.owed_from[key] = max(channel.owed_from[key], number + 1)
         if not channel.sent:
             channel.resend_at, channel.resend_wait = math.inf, RESEND_FIRST_S
         self._fill_window(server, now)
@@ -112,16 +123,15 @@ class ReliableChannels:
     def _fill_window(self, server: int, now: float) -> None:
         channel = self._channels[server]
         while channel.queued and len(channel.sent) < WINDOW:
-            write = self._by_number[next(iter(channel.queued))]
-            del channel.queued[write.number]
-            channel.sent[write.number] = None
+            write = self._by_number[channel.queued.popitem(last=False)[0]]
+            channel.sent[write.number] = write.key
             channel.resend_at = min(channel.resend_at, now + channel.resend_wait)
             self._outgoing.append((server, pack_store(write.number, write.key, write.record)))
 
     def _require_room(self, more: int) -> None:
         if self._backlog_bytes + more > self._backlog_bytes_max:
             raise OperationRefused(
-                f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking()}: "
+                f"{self._backlog_bytes:,} bytes of writes wait for the servers {self.lacking(self.last)}: "
                 "bring those back, or use a U- variant, which keeps nothing for absent servers"
             )
 

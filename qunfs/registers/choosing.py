@@ -23,12 +23,17 @@ def record_read(variant: Variant, key: bytes, records: list[bytes], verifier: Ve
 def time_to_exceed(variant: Variant, key: bytes, heads: list[bytes], verifier: Verifier, wall_ns: int) -> int:
     """A time that no complete write is later than, and that no server can have made up."""
     newest_first = sorted(heads, reverse=True)
+    reached = min(_time_of_a_correct_server(variant, newest_first), _latest_anywhere(wall_ns))
     if variant.self_verifying:
         for head in newest_first:
-            if head != NEVER_WRITTEN and _is_genuine(key, head, verifier, wall_ns):
+            if time_of(head) > reached and _is_genuine(key, head, verifier, wall_ns):
                 return time_of(head)
-        return 0
-    return min(time_of(newest_first[variant.witnesses() - 1]), _latest_anywhere(wall_ns))
+    return reached
+
+
+def _time_of_a_correct_server(variant: Variant, newest_first: list[bytes]) -> int:
+    """One has reached the (f+1)-th greatest.  That needs no signature, which may be of a key that is not known here."""
+    return time_of(newest_first[variant.f]) if len(newest_first) > variant.f else 0
 
 
 def _not_outdated(variant: Variant, newest_first: list[bytes]) -> list[bytes]:

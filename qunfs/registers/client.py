@@ -7,7 +7,7 @@ FIRST waits for n of the client's β buffers and locks them, and LAST unlocks th
 """
 
 import math
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from typing import Final
 from zlib import crc32
 
@@ -16,7 +16,15 @@ from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
 from qunfs.protocol.model.messages import Type
 from qunfs.registers.channels import ReliableChannels
 from qunfs.registers.choosing import record_read, time_to_exceed
-from qunfs.registers.limits import BACKLOG_BYTES_MAX, OPERATIONS_AT_ONCE, READ_TRIES, REREAD_FIRST_S, VALUE_BYTES_MAX
+from qunfs.registers.limits import (
+    BACKLOG_BYTES_MAX,
+    OPERATIONS_AT_ONCE,
+    OPERATIONS_AT_ONCE_MAX,
+    READ_TRIES,
+    REREAD_FIRST_S,
+    UNFINISHED_KEPT,
+    VALUE_BYTES_MAX,
+)
 from qunfs.registers.messages import OK, READ, TIMESTAMP, pack_question, pack_store, parse_reply_untrusted
 from qunfs.registers.records import Signer, head_bytes, key_of, new_record, time_of
 from qunfs.registers.rounds import Round
@@ -44,6 +52,8 @@ class _Operation:
         self.began: Final = began
         self.round: Round | None = None
         self.tries = 0
+        self.time = 0
+        """Of a write that has got its timestamp."""
         self.again_at = math.inf
 
 
@@ -59,17 +69,19 @@ class RegisterClient:
         backlog_bytes_max: int = BACKLOG_BYTES_MAX,
     ) -> None:
         self._buffers = OPERATIONS_AT_ONCE * variant.n if buffers is None else buffers
-        if self._buffers < variant.n:
-            raise LocalError(f"{buffers} buffers are too few: one operation needs {variant.n}, one for each server")
+        most = OPERATIONS_AT_ONCE_MAX * variant.n
+        if not variant.n <= self._buffers <= most:
+            raise LocalError(f"buffers={buffers}: choose from {variant.n}, which one operation needs, to {most}")
         self._variant, self._client, self._signer = variant, client, signer
         self.wall_ns = 0
         self.counters: Final[defaultdict[str, int]] = defaultdict(int)
         self._outgoing: Final[list[tuple[int, bytes]]] = []
         self._completions: list[Completion] = []
         self.channels: Final = ReliableChannels(variant.n, self._outgoing, backlog_bytes_max)
-        self._queued: Final[dict[int, _Operation]] = {}
+        self._queued: Final[OrderedDict[int, _Operation]] = OrderedDict()
         self._running: Final[dict[int, _Operation]] = {}
         self._by_number: Final[dict[int, _Operation]] = {}
+        self._unfinished: Final[dict[bytes, int]] = {}
         self._last_number = 0
         self._slow = (1 << variant.n) - 1
         """The servers that are not connected, or that a round has ended without: they are asked last."""
@@ -163,11 +175,13 @@ class RegisterClient:
 
     def _first(self, now: float) -> None:
         while self._queued and self._has_buffers():
-            operation = self._queued.pop(next(iter(self._queued)))
+            operation = self._queued.popitem(last=False)[1]
             self._running[operation.ticket] = operation
             self._ask(operation, now)
 
     def _last(self, operation: _Operation, now: float) -> None:
+        if operation.time and operation.round is not None:
+            self._remember_unfinished(operation.key, operation.time)
         self._end_round(operation)
         del self._running[operation.ticket]
         self._first(now)
@@ -209,8 +223,9 @@ class RegisterClient:
 
     def _store(self, operation: _Operation, value: bytes, heads: list[bytes], now: float) -> None:
         number, key = self._number(), operation.key
-        latest = max(time_to_exceed(self._variant, key, heads, self._signer, self.wall_ns), time_of(operation.own))
-        record = new_record(key, latest + 1, self._client, value, self._signer)
+        latest = time_to_exceed(self._variant, key, heads, self._signer, self.wall_ns)
+        operation.time = 1 + max(latest, time_of(operation.own), self._unfinished.get(key, 0))
+        record = new_record(key, operation.time, self._client, value, self._signer)
         if self._variant.write_quorum():
             self._begin_round(operation, number, pack_store(number, key, record), now)
             return
@@ -221,6 +236,12 @@ class RegisterClient:
         else:
             self.counters["requests"] += self._variant.n
             self._complete(operation, None, None, now)
+
+    def _remember_unfinished(self, key: bytes, time: int) -> None:
+        """Servers that the next write does not hear may have this one, which must not win over it."""
+        self._unfinished[key] = max(time, self._unfinished.pop(key, 0))
+        if len(self._unfinished) > UNFINISHED_KEPT:
+            del self._unfinished[next(iter(self._unfinished))]
 
     def _complete(self, operation: _Operation, value: bytes | None, error: QunfsError | None, now: float) -> None:
         self._completions.append(Completion(operation.ticket, value, error))

@@ -13,6 +13,10 @@ ROW_OVERHEAD_BYTES: Final = 64
 
 OPERATIONS_AT_ONCE: Final = 64
 """β is so many times n by default.  Their largest messages fit into what a connection may have waiting."""
+OPERATIONS_AT_ONCE_MAX: Final = 1024
+"""The client looks at all their timers whenever it waits."""
+UNFINISHED_KEPT: Final = 4096
+"""Registers for which a client remembers the time of a write that was cancelled or refused."""
 BACKLOG_BYTES_MAX: Final = 64 << 20
 """What reliable channels keep for servers that have not acknowledged it: a faulty one never does."""
 WINDOW: Final = 32
@@ -23,6 +27,10 @@ PROBE_S: Final = 0.02
 RESEND_FIRST_S: Final = 0.25
 RESEND_MAX_S: Final = 2.0
 """The wait before a request is sent again doubles from the first to this."""
+BOUND_SLICES: Final = 8
+"""The bound of a self-timed variant is counted in so many parts."""
+PUNCTUAL_S: Final = 0.02
+"""A timer that is no later than this, or than a part of the bound, shows that the client was listening."""
 READ_TRIES: Final = 8
 """How often a read asks while no value has enough witnesses.  A writer that crashed may have left it so for good."""
 REREAD_FIRST_S: Final = 0.001

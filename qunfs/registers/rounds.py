@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from qunfs.registers.limits import PROBE_S, RESEND_FIRST_S, RESEND_MAX_S
+from qunfs.registers.limits import BOUND_SLICES, PROBE_S, PUNCTUAL_S, RESEND_FIRST_S, RESEND_MAX_S
 from qunfs.registers.messages import OK, OUT_OF_ORDER, REFUSALS, STORE
 from qunfs.registers.variants import Network, Variant
 
@@ -19,8 +19,9 @@ class Round:
         self.asked = 0
         self._variant: Final = variant
         self._refusals: Final[dict[int, int]] = {}
-        self._bound_at: Final = now + variant.bound_s
-        self._bound_has_passed = False
+        self._slice_s: Final = variant.bound_s / BOUND_SLICES
+        self._slice_ends = now + self._slice_s
+        self._slices_left = BOUND_SLICES
         self._resend_at = now + PROBE_S
         self._resend_wait = 0.0
         """Zero until the servers outside the preferred quorum have been asked."""
@@ -31,7 +32,7 @@ class Round:
 
     def needed(self) -> int:
         """How many answers end it."""
-        return self._variant.write_quorum() if self.kind == STORE else self._variant.read_quorum(self._bound_has_passed)
+        return self._variant.write_quorum() if self.kind == STORE else self._variant.read_quorum(self._slices_left == 0)
 
     def note(self, server: int, status: int, record: bytes) -> None:
         """Take a reply.  A server counts once, however often it replies."""
@@ -67,7 +68,10 @@ class Round:
 
     def tick(self, now: float) -> list[int]:
         """Let time pass; the servers that the request is to be sent to now."""
-        self._bound_has_passed = now >= self._bound_at
+        if self._slices_left and now >= self._slice_ends:
+            if self._was_listening(now):
+                self._slices_left -= 1
+            self._slice_ends = now + self._slice_s
         if now < self._resend_at:
             return []
         servers = [server for server in self.silent() if self._resend_wait or not self.asked >> server & 1]
@@ -75,6 +79,10 @@ class Round:
         self._resend_at = now + self._resend_wait
         return servers
 
+    def _was_listening(self, now: float) -> bool:
+        """Time in which the program did other things does not count against servers whose replies wait to be read."""
+        return now - self._slice_ends <= max(PUNCTUAL_S, self._slice_s)
+
     def next_tick(self) -> float:
         """When :meth:`tick` has something to do next."""
-        return self._resend_at if self._bound_has_passed else min(self._resend_at, self._bound_at)
+        return min(self._resend_at, self._slice_ends) if self._slices_left else self._resend_at

@@ -112,6 +112,15 @@ def test_only_what_is_stored_counts_as_acknowledged():
     assert storing.is_refused()
 
 
+def test_the_bound_passes_only_while_the_client_listens():
+    reading = Round(self_timed_masking(1, 0, 1.0), 1, messages.pack_question(messages.READ, 1, X), 0.0)
+    for now in range(10, 200, 10):
+        reading.tick(float(now))
+    while reading.needed() == 3:
+        reading.tick(now := reading.next_tick())
+    assert (reading.needed(), now) == (2, 191.0)
+
+
 def test_every_server_has_the_whole_bound_to_reply_in():
     client = RegisterClient(self_timed_masking(2, 1, 0.01), 1, Keys(1))
     client.submit_read(b"x", 0.0)
@@ -147,13 +156,15 @@ def test_channels_keep_the_newest_write_of_each_register_and_no_more_than_they_m
     channels.resend(1, 0.0)
     assert outgoing == [(1, messages.pack_store(100, X, record(100)))]
     channels.acknowledged(1, 100, 0.0)
-    assert channels.lacking() == []
+    assert channels.lacking(100) == []
     channels.send(102, Y, record(1, key=Y), 0.0)
 
 
 @pytest.mark.pure
 def test_a_write_is_on_the_disk_before_it_is_acknowledged(tmp_path):
-    service, told = RegisterService(cluster.create(tmp_path, b=0), 0, "sync"), []
+    made = cluster.create(tmp_path, b=0)
+    made.data_directory(0).mkdir()
+    service, told = RegisterService(made, 0, "sync"), []
     connection = SimpleNamespace(peer=Peer("client", 1), send=lambda _: told.append(service.fsyncs()))
     for time in (1, 2):
         service.take(connection, messages.pack_store(time, X, record(time)), 0.0, NOW)

@@ -13,6 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 SIMULATED = "tests/registers/test_simulation.py::test_the_theorems_hold"
+ATTACKS = "tests/registers/test_adversaries.py"
 RULES = "tests/registers/test_rules.py"
 
 
@@ -50,6 +51,16 @@ def bound_not_awaited() -> None:
 def bound_never_passes() -> None:
     """More than θ silent servers stop reads."""
     wrap(Variant.read_quorum, lambda real, self, late: real(self, False))
+
+
+@mutant(
+    "the bound is time spent listening",
+    "docs/registers.md, self-timed",
+    f"{RULES}::test_the_bound_passes_only_while_the_client_listens",
+)
+def busy_time_counts() -> None:
+    """A busy program takes correct servers for faulty."""
+    returns(Round._was_listening, True)
 
 
 @mutant("n-θ replies count at once", "docs/registers.md, self-timed", f"{SIMULATED}[self-timed-dissemination]")
@@ -132,6 +143,26 @@ def own_writes_forgotten() -> None:
     returns(ReliableChannels.under_way, b"", inside=RegisterClient._submit)
 
 
+@mutant(
+    "a client comes after its unfinished writes",
+    "docs/registers.md, writing",
+    f"{ATTACKS}::test_a_write_comes_after_one_that_the_same_client_has_cancelled",
+)
+def cancelled_writes_forgotten() -> None:
+    """A cancelled write wins over the next."""
+    returns(RegisterClient._remember_unfinished, None)
+
+
+@mutant(
+    "f+1 servers stand in for a signature",
+    "docs/registers.md, writing",
+    f"{ATTACKS}::test_what_is_written_after_a_rotation_is_not_undone_by_an_older_value",
+)
+def unknown_keys_passed_over() -> None:
+    """A write after a change of keys is lost."""
+    returns(choosing._time_of_a_correct_server, 0)
+
+
 @mutant("the greatest timestamp stays", "docs/registers.md, writing", f"{SIMULATED}[U-masking]")
 def last_to_arrive_wins() -> None:
     """A late message undoes a write."""
@@ -163,7 +194,7 @@ def one_server_refuses() -> None:
 @mutant("a timestamp needs witnesses too", "docs/registers.md, forged timestamps", f"{SIMULATED}[U-masking]")
 def greatest_timestamp_believed() -> None:
     """A liar has writers take times that no server accepts."""
-    returns(Variant.witnesses, 1, inside=choosing.time_to_exceed)
+    replace(choosing._time_of_a_correct_server, lambda variant, newest_first: records.time_of(newest_first[0]))
 
 
 @mutant(
