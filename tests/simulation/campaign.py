@@ -20,6 +20,8 @@ BESIEGED: Final = (1, 2, 3, 4, 5)
 """b of sieges."""
 SIEGE_EVERY: Final = 8
 """A siege takes as long as some twenty other runs."""
+SNAPSHOTS_EVERY: Final = 4
+"""Such a run takes as long as three others, and has one configuration only."""
 MODES: Final = ("safety", "liveness")
 SHOWN_EVERY_S: Final = 5.0
 
@@ -27,8 +29,8 @@ SHOWN_EVERY_S: Final = 5.0
 def in_turn(first: int) -> Iterator[Plan]:
     """Plans from the first seed on, without end: each seed with every general workload in both modes.
 
-    These have the smallest configuration, and one of the others, each in its turn.  Then there are snapshots, and
-    servers that lose their disks.  Some seeds have a siege too, with another b or in another mode than the last.
+    These have the smallest configuration, and one of the others, each in its turn.  Then servers lose their disks.
+    Some seeds have snapshots too, and some a siege, with another b or in another mode than the last.
     """
     sieges = itertools.cycle(_sieges())
     others = itertools.cycle([*FAULTS[1:], *MORE_FAULTS])
@@ -36,7 +38,8 @@ def in_turn(first: int) -> Iterator[Plan]:
     for seed in itertools.count(first):
         for faults in (FAULTS[0], next(others)):
             yield from [replace(plan, seed=seed) for plan in _general([faults])]
-        yield Plan(seed, workload="snapshots")
+        if seed % SNAPSHOTS_EVERY == 0:
+            yield Plan(seed, workload="snapshots")
         yield replace(next(disks), seed=seed)
         if seed % SIEGE_EVERY == 0:
             yield replace(next(sieges), seed=seed)
@@ -119,11 +122,13 @@ class Campaign:
         """All that was counted, by the options that choose a kind of run."""
         return {kind: dict(tally.total) for kind, tally in self._kinds.items() if tally.total}
 
-    def run(self, first: int, minutes: float, workers: Workers, say: Callable[[str], None]) -> Iterator[Outcome]:
-        """Run seeds from the first on until time is over; each outcome, when it has been counted."""
+    def run(
+        self, first: int, minutes: float, workers: Workers, say: Callable[[str], None], runs: int | None = None
+    ) -> Iterator[Outcome]:
+        """Run seeds from the first on until time is over, or so many have run; each outcome, once it is counted."""
         progress = Progress(say, seconds=60 * minutes, earlier=self.all.total["runs"])
         self._began = time.monotonic()
-        for outcome in workers.run(until(in_turn(first), self._began + 60 * minutes)):
+        for outcome in workers.run(until(itertools.islice(in_turn(first), runs), self._began + 60 * minutes)):
             self.add(outcome)
             yield outcome
             progress.show(self.all, outcome)
@@ -136,9 +141,25 @@ class Campaign:
 
     def table(self) -> Iterator[str]:
         """A row for each workload, configuration and mode, and one for all."""
-        heads = ["options", "seeds", "violations", "operations", "completed", "events", "longest history"]
-        rows = [*((f"`{kind}`", tally) for kind, tally in self._kinds.items()), ("all", self.all)]
-        yield from markdown(heads, ([kind, *_figures(tally)] for kind, tally in rows))
+        yield from self._table("options", {f"`{kind}`": tally for kind, tally in self._kinds.items()})
+
+    def summary(self) -> Iterator[str]:
+        """The same runs summed up three times: by configuration, by workload and by mode."""
+        sums: dict[str, Tally] = {}
+        for label in (
+            lambda p: f"b={p.b}, t={p.t or p.b}",
+            lambda p: f"workload {p.workload}",
+            lambda p: f"mode {p.mode}",
+        ):
+            for plan in _kinds():
+                one, together = self._kinds[options(plan)], sums.setdefault(label(plan), Tally())
+                together.include(one.total, plan.workload)
+                together.violations += one.violations
+        yield from self._table("runs with", sums)
+
+    def _table(self, first: str, rows: Mapping[str, Tally]) -> Iterator[str]:
+        heads = [first, "seeds", "violations", "operations", "completed", "events", "longest history"]
+        yield from markdown(heads, ([name, *_figures(tally)] for name, tally in {**rows, "all": self.all}.items()))
 
     def sometimes(self, workload: str) -> Iterator[str]:
         """How often each configuration and mode with a workload walked its rare paths."""

@@ -19,10 +19,12 @@ from qunfs.protocol.model.errors import LocalError
 from tests.simulation.campaign import FAULTS, GENERAL, Campaign
 from tests.simulation.parts import Parts, code, read, write
 from tests.simulation.runner import Workers, complaint, options
-from tests.simulation.tally import Tally, markdown
+from tests.simulation.tally import PATHS, Tally, markdown
 from tests.simulation.world import Plan
 
 ROOT: Final = Path(__file__).parents[2]
+AHEAD_OF_A_SIEGE: Final = 100
+"""Runs per process that may wait for an earlier one, so that none is idle during a long siege."""
 CONTROLS: Final = 100
 """Seeds of each configuration with more liars than it tolerates."""
 
@@ -34,6 +36,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--minutes", type=float, default=60.0, help="how long to run seeds (default 60)")
+    parser.add_argument("--runs", type=int, help="end earlier, after so many")
     parser.add_argument("--from", type=int, default=0, dest="first", help="the first seed (default 0)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: all processors)")
     parser.add_argument(
@@ -56,8 +59,8 @@ def main(argv: Sequence[str]) -> int:
         return 2
     campaign.resume(parts.kinds, parts.seconds)
     try:
-        with Workers(arguments.jobs) as workers:
-            for outcome in campaign.run(parts.next_seed, arguments.minutes, workers, _say):
+        with Workers(arguments.jobs, AHEAD_OF_A_SIEGE) as workers:
+            for outcome in campaign.run(parts.next_seed, arguments.minutes, workers, _say, arguments.runs):
                 parts.next_seed = outcome.plan.seed + 1
                 if outcome.violation is not None:
                     _say(complaint(outcome))
@@ -144,17 +147,12 @@ def _seeds(campaign: Campaign, jobs: int) -> Iterator[str]:
         "records; the slowest operation of",
         f"a client alone took {total['most rounds alone']} round trips.",
         "",
-        *campaign.table(),
+        *campaign.summary(),
     )
     if campaign.all.violations:
         yield from ("", *(f"    {complaint(outcome).splitlines()[0]}" for outcome in campaign.all.violations))
-    for workload in GENERAL:
-        yield from (
-            "",
-            f"How often the rare paths were walked, working on {workload}:",
-            "",
-            *campaign.sometimes(workload),
-        )
+    yield ""
+    yield from markdown(["rare path", "walked"], ([path, total[path]] for path in PATHS["files"]))
 
 
 def _controls(controls: Sequence[tuple[Plan, Tally]]) -> Iterator[str]:

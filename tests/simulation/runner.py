@@ -13,6 +13,7 @@ from multiprocessing import get_context, parent_process
 from types import TracebackType
 from typing import Final, Self
 
+from qunfs.garbage_collection import collect_rarely
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
 from tests.simulation.oracles import Violation
@@ -82,8 +83,8 @@ class Workers:
     They are new interpreters, so that they run compiled code where there is some, whatever their parent runs.
     """
 
-    def __init__(self, jobs: int) -> None:
-        self._ahead = AHEAD * jobs
+    def __init__(self, jobs: int, ahead: int = AHEAD) -> None:
+        self._ahead = ahead * jobs
         self._pool = None if jobs == 1 else ProcessPoolExecutor(jobs, get_context("spawn"), _obey_parent)
 
     def __enter__(self) -> Self:
@@ -118,6 +119,7 @@ class Workers:
 
 def _obey_parent() -> None:
     """Leave Ctrl-C to the parent, and end when it has been killed."""
+    collect_rarely()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     threading.Thread(target=_end_with_parent, daemon=True).start()
 
