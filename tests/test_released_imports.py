@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.system import temporary_directory
 from qunfs import cluster
 from qunfs.driver import client
 from qunfs.net.driver import QuClient, open_client
@@ -49,3 +50,35 @@ def test_every_name_of_the_release_is_found() -> None:
 )
 def test_an_old_name_may_be_the_first_thing_that_a_program_imports(program: str) -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+PROGRAM = """
+import os, random, subprocess, sys, trio
+from qunfs import cluster
+from qunfs.net.driver import open_client
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import sattr3
+from qunfs.objects import REGISTRY
+from qunfs.protocol.operation import Credentials
+
+def qunfs(*words):
+    subprocess.run([sys.executable, "-m", "qunfs.cli.main", *words, sys.argv[1]], check=True, capture_output=True)
+
+async def main():
+    loaded, user = cluster.load(sys.argv[1]), Credentials(os.getuid(), os.getgid())
+    async with open_client(loaded, None, REGISTRY) as core:
+        service = MetadataService(core, loaded.n, random.getrandbits)
+        for _ in range(2):
+            print((await service.mkdir(user, 1, b"d", sattr3(mode=0o755))).status.name)
+
+qunfs("init", "-b", "1")
+qunfs("up")
+trio.run(main)
+qunfs("down")
+"""
+
+
+def test_a_program_of_the_first_release_runs() -> None:
+    with temporary_directory() as directory:
+        said = subprocess.check_output([sys.executable, "-c", PROGRAM, directory / "c"], text=True)
+    assert said.split() == ["NFS3_OK", "NFS3ERR_EXIST"]

@@ -1,1 +1,1 @@
-"""TLS frames, the reactor and the driver that joins them to the protocol."""
+"""Frames over TLS or Unix sockets, and the reactor that serves them."""
