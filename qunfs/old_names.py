@@ -93,6 +93,15 @@ RENAMED: Final = {
 }
 """Single names that did not go with their module, or are called otherwise."""
 
+_TOOK_MEANS: Final = (
+    "qunfs.protocol.fetching.fetch",
+    "qunfs.protocol.repairing.repair",
+    "qunfs.protocol.update_round.adopt",
+    "qunfs.protocol.update_round.send",
+    "qunfs.protocol.updating.update",
+)
+"""Functions whose first parameter, ``context``, was called ``means``."""
+
 
 def attributes_of(module: str) -> Callable[[str], Any]:
     """The ``__getattr__`` of a module that has lost names."""
@@ -102,11 +111,14 @@ def attributes_of(module: str) -> Callable[[str], Any]:
         if old in RENAMED:
             home, _, new = RENAMED[old].rpartition(".")
             return getattr(import_module(home), new)
-        if module in MOVED and name == "__all__":
+        if old in MOVED:
+            return import_module(old)
+        if name == "__all__":
             renamed = [each.rpartition(".")[2] for each in RENAMED if each.rpartition(".")[0] == module]
-            return [each for each in vars(import_module(MOVED[module])) if not each.startswith("_")] + renamed
-        if module in MOVED and not name.startswith("__") and not _is_submodule(module, name):
-            return getattr(import_module(MOVED[module]), name)
+            return [each for each in vars(import_module(MOVED.get(module, module))) if each[0] != "_"] + renamed
+        if module in MOVED and (name == "__file__" or not name.startswith("__")) and not _is_submodule(module, name):
+            found = getattr(import_module(MOVED[module]), name)
+            return _taking_means(found) if old in _TOOK_MEANS else found
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
     return attribute
@@ -115,6 +127,26 @@ def attributes_of(module: str) -> Callable[[str], Any]:
 def _is_submodule(module: str, name: str) -> bool:
     """Some modules have become packages, and ``from package import name`` asks for an attribute first."""
     return hasattr(sys.modules[module], "__path__") and find_spec(f"{module}.{name}") is not None
+
+
+def _taking_means(function: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda means, *args, **kwargs: function(means, *args, **kwargs)
+
+
+class _OldModule(ModuleType):
+    """What a program sets here is set in the module that has the code."""
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if name.startswith("__"):
+            super().__setattr__(name, value)
+        else:
+            setattr(import_module(MOVED[self.__name__]), name, value)
+
+    def __delattr__(self, name: str) -> None:
+        delattr(import_module(MOVED[self.__name__]), name)
+
+    def __dir__(self) -> list[str]:
+        return list(self.__all__)
 
 
 class _Finder:
@@ -126,8 +158,8 @@ class _Finder:
         loader: Any = self
         return ModuleSpec(name, loader) if name in MOVED else None
 
-    def create_module(self, _spec: ModuleSpec) -> None:
-        """An ordinary module will do."""
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _OldModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__getattr__"] = attributes_of(module.__name__)

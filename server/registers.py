@@ -42,11 +42,11 @@ class RegisterService:
         self._replies: list[tuple[Connection, bytes]] = []
         self._reply_bytes = 0
         self._reopen_at = self._look_at = 0.0
-        self._applied_seen = 0
+        self._applied_seen = self._fsyncs_before = 0
 
     def fsyncs(self) -> int:
-        """How often something was brought to the disk since the files were opened."""
-        return 0 if self._rows is None else self._rows.fsyncs
+        """How often something was brought to the disk."""
+        return self._fsyncs_before + (0 if self._rows is None else self._rows.fsyncs)
 
     def take(self, connection: Connection, payload: bytes, now: float, wall_ns: int) -> None:
         """Serve one request.  Raises MalformedMessage."""
@@ -124,6 +124,7 @@ class RegisterService:
 
     def _let_go(self) -> None:
         if self._rows is not None:
+            self._fsyncs_before += self._rows.fsyncs
             self._rows.close()
         self._rows = None
         self._server = None

@@ -4,6 +4,7 @@ import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -46,10 +47,25 @@ def test_every_name_of_the_release_is_found() -> None:
         "import qunfs.protocol.errors; qunfs.protocol.errors.LocalError",
         "from fuse_client.turns import Turns",
         "import bench.mail",
+        "import qunfs.nfs.service; qunfs.protocol.errors.LocalError",
+        "from qunfs.cli.status import *; ask, status",
+        "from qunfs.net import driver; assert driver.__file__ and 'open_client' in dir(driver)",
     ],
 )
 def test_an_old_name_may_be_the_first_thing_that_a_program_imports(program: str) -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_what_is_patched_under_an_old_name_is_patched_where_it_is_used() -> None:
+    real = client.no_quorum
+    with patch("qunfs.net.driver.no_quorum") as patched:
+        assert client.no_quorum is patched
+    assert client.no_quorum is real
+
+
+def test_a_parameter_is_taken_by_its_old_name() -> None:
+    running = import_module("qunfs.protocol.updating").update(means="the context", call=None)
+    assert running.gi_frame.f_locals["context"] == "the context"
 
 
 PROGRAM = """

@@ -93,7 +93,7 @@ M = TypeVar("M", bound=Machine)
 
 
 class Driver(ABC, Generic[M]):
-    """The connections of one client to the first so many servers of a cluster; a subclass adds the operations."""
+    """The connections of one client to the first ``servers`` of a cluster; a subclass adds the operations."""
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)

@@ -22,7 +22,7 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
 REASONS_SHOWN: Final = 5
-"""Why so many servers are missing fits into a line; for more there is the status."""
+"""Reasons for missing servers that fit into one line; ``qunfs status`` has the rest."""
 
 
 class QuClient(Driver[Client]):
@@ -40,7 +40,7 @@ class QuClient(Driver[Client]):
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
 
-        Raises OperationRefused, and OperationGivenUp after :meth:`give_up`; waits while no quorum can be reached.
+        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
         """
         self._client.wall_ns = WALL.now()
         answers: list[Answer] = await self._finish(self._client.submit_query(calls, time.monotonic()))
@@ -49,7 +49,7 @@ class QuClient(Driver[Client]):
     async def update(self, call: Call) -> bytes:
         """The answer of an update that ran exactly once.
 
-        Raises OperationRefused, and OperationGivenUp after :meth:`give_up`; waits while there is no quorum.
+        Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
 
         A cancelled update may or may not take effect.
         """
@@ -124,7 +124,7 @@ def no_quorum(quorums: QuorumSystem, missing: Mapping[int, str]) -> str | None:
 async def open_client(
     cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
 ) -> AsyncIterator[QuClient]:
-    """A client of the cluster under one of its client names (None: the first); it remembers so many objects.
+    """A client of the cluster under one of its client names (None: the first); it caches ``objects_kept`` objects.
 
     Raises LocalError for a name that the cluster does not have or keys that are missing.
     """

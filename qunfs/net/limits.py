@@ -14,11 +14,7 @@ class NetworkLimits:
     """A busy peer, with all its connections, yields to the others after this much; the rest stays in its sockets."""
 
     frames_per_wakeup: int = 1024
-    """It yields after so many frames as well: small ones cost far more time and memory than bytes."""
-
-    input_bytes_max: int = 64 * 1024 * 1024
-    """Incomplete frames of one peer, each of its connections having its part: 1 MiB of the most that it may have,
-    and no honest request is larger.  Who sends more there is cut off."""
+    """A busy peer yields after so many frames as well: small ones cost far more time and memory than bytes."""
 
     output_batch_bytes: int = 1024 * 1024
     """Output queued beyond this is encrypted at once instead of at the end of the wake-up."""
@@ -38,6 +34,10 @@ class NetworkLimits:
 
     accepts_per_wakeup_max: int = 8
     """Calls answered at once: each costs a tenth of a millisecond."""
+
+    input_bytes_max: int = 64 * 1024 * 1024
+    """Incomplete frames of one peer, each of its connections having its part: 1 MiB of the most that it may have,
+    and no honest request is larger.  Who sends more there is cut off."""
 
     handshake_steps_per_wakeup: int = 4
     """A step costs up to half a millisecond: all who call have together no more than one who is connected."""

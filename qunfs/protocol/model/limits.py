@@ -53,9 +53,6 @@ class Limits:
     versions_kept_per_object: int = 32
     """Pruned versions stay this long: late repeats find their answer, lagging replicas sync by difference."""
 
-    versions_kept_for_others: int = 1024
-    """The same while others fetch large objects: they get a version in parts, and begin anew when it is gone."""
-
     time_ahead_max: int = 1 << 32
     """Logical time grows by one per operation: an honest one stays far below the clock in microseconds plus this."""
 
@@ -69,8 +66,20 @@ class Limits:
     """Requests parked at a replica while object syncs run; more are refused as BUSY.  One client may hold no more
     places than remain free."""
 
+    sync_jobs_max: int = 256
+    """Object syncs under way at one replica.  One client may hold no more places than remain free."""
+
+    staged_bytes_max: int = 16 * 1024 * 1024
+    """Memory for object syncs.  A sync that needs more than it would leave free spills into the store."""
+
+    views_tried_max: int = 128
+    """Views enumerated by a client per round: all of C(6,5)=6 and C(11,9)=55, a bounded part of larger ones."""
+
+    versions_kept_for_others: int = 1024
+    """Versions kept while others fetch a large object: they get one in parts, and begin anew when it is gone."""
+
     waiting_bytes_max: int = 64 * 1024 * 1024
-    """The same for their bytes: a request may be as long as a frame."""
+    """The bytes of all parked requests: one may be as long as a frame."""
 
     adoptions_per_second: float = 200.0
     """Adoptions that one client may request of a replica.  Each makes the replica ask others to vouch."""
@@ -82,15 +91,6 @@ class Limits:
     vain_per_second: float = 300.0
     """Fruitless requests that a client may send before it is ignored for a while.  A correct client sends that many
     only to a replica that has lost its disk, and can then use the others."""
-
-    sync_jobs_max: int = 256
-    """Object syncs under way at one replica.  One client may hold no more places than remain free."""
-
-    staged_bytes_max: int = 16 * 1024 * 1024
-    """Memory for object syncs.  A sync that needs more than it would leave free spills into the store."""
-
-    views_tried_max: int = 128
-    """Views enumerated by a client per round: all of C(6,5)=6 and C(11,9)=55, a bounded part of larger ones."""
 
 
 DEFAULT_LIMITS = Limits()

@@ -1,0 +1,27 @@
+"""What the import contracts do not see: circles through a package's ``__init__``, and imports by old names."""
+
+import ast
+from graphlib import TopologicalSorter
+
+import grimp
+
+from qunfs.native import ROOT
+from qunfs.old_names import MOVED
+
+PACKAGES = ("qunfs", "server", "fuse_client", "bench")
+
+
+def test_no_circle_of_imports_between_files():
+    graph = grimp.build_graph(*PACKAGES, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    assert set(TopologicalSorter(imports).static_order()) == graph.modules
+
+
+def test_the_project_imports_no_module_by_its_old_name():
+    gone = {name for name in MOVED if not (ROOT / name.replace(".", "/")).is_dir()}
+    for path in [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]:
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                assert gone.isdisjoint(each.name for each in node.names), path
+            elif isinstance(node, ast.ImportFrom):
+                assert gone.isdisjoint([node.module, *(f"{node.module}.{each.name}" for each in node.names)]), path
