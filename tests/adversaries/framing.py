@@ -27,7 +27,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
-from qunfs.protocol.model.quorum import servers_of, threshold
+from qunfs.protocol.model.quorum import QuorumSystem, servers_of, threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.alone_lies import Forger
 from tests.adversaries.alone_world import LATENCY_S, NotDone, World, bound
@@ -81,13 +81,11 @@ STRATEGIES: Final = {
 }
 
 
-class _UnevenWorld(World):
+class UnevenWorld(World):
     """Some servers are nearer to the client than others, by far less than it waits for anybody."""
 
-    def __init__(self, b: int, seats: str, fast: bool) -> None:
-        quorums = threshold(b)
-        liars = {"first": range(b), "spread": range(1, 4 * b, 4), "last": range(quorums.n - b, quorums.n)}[seats]
-        super().__init__(quorums, liars)
+    def __init__(self, quorums: QuorumSystem, liars: Sequence[int], fast: bool, silent: Sequence[int] = ()) -> None:
+        super().__init__(quorums, liars, silent)
         order = [*self.liars, *self.correct]
         self._nearest = order if fast else order[::-1]
 
@@ -100,7 +98,7 @@ class Framers:
 
     def __init__(self, world: World, obj: int, strategy: Strategy) -> None:
         self._world, self._obj, self._strategy = world, obj, strategy
-        self._victims = world.correct[::-1]
+        self._victims = world.live[::-1]
         self._round, self._updates = -1, 0
         self._held: list[ReplicaHistory] = []
         self._complaints: dict[int, int] = {}
@@ -115,6 +113,11 @@ class Framers:
         if origin.is_server:
             return []
         number, message = parse_to_server_untrusted(payload, origin.principal)
+        reply = self.says(server, number, message)
+        return [] if reply is None else [(0.0, reply.pack(number))]
+
+    def says(self, server: int, number: int, message: object) -> QueryReply | UpdateReply | None:
+        """A liar's reply to a message of the client, if any."""
         if number != self._round:
             self._round = number
             self._held = sorted([self._world.history(s, self._obj) for s in self._victims], key=lambda h: h.latest.lt)
@@ -126,7 +129,7 @@ class Framers:
             reply = self._reply(server, message)
         elif isinstance(message, Query) and self._strategy.shows != "nothing":
             reply = QueryReply(tuple(self._result(server, item) for item in message.items))
-        return [] if reply is None else [(0.0, reply.pack(number))]
+        return reply
 
     def _confer(self, update: Update) -> None:
         """Note which bad MACs a request gives away, and choose who complains of whom."""
@@ -224,7 +227,9 @@ def _leave_unfinished(world: World, obj: int, kind: Kind) -> None:
 
 def play(strategy: Strategy, b: int, seats: str, left: Kind = Kind.METHOD) -> int:
     """The round trips of the longer of two updates by one client; one more than the bound when it was stopped."""
-    world = _UnevenWorld(b, seats, strategy.fast)
+    quorums = threshold(b)
+    liars = {"first": range(b), "spread": range(1, 4 * b, 4), "last": range(quorums.n - b, quorums.n)}[seats]
+    world = UnevenWorld(quorums, liars, strategy.fast)
     obj = 100 * world.quorums.n
     _leave_unfinished(world, obj, left)
     world.liar_says = Framers(world, obj, strategy)
