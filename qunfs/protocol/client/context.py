@@ -82,7 +82,7 @@ class ClientContext:
     """By object, roughly how often other clients were in the way; see :mod:`qunfs.protocol.client.contention`."""
 
     efforts: dict[int, int] = field(default_factory=dict)
-    """By object, the requests since one was a METHOD that was done, or met another client."""
+    """By object, the requests since an operation that needed any was done, or one met another client."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""

@@ -76,6 +76,8 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             context.trust.contradicted(phase.contradicted)
         pending = [item for item in pending if item.result is None]
         if not pending:
+            if attempt:
+                _end_efforts(context, items)
             break
         unsettled = [item for item in pending if _needs_repair(item, item in asked_for_all)]
         if unsettled:
@@ -92,6 +94,13 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             followed = _item(context, item.child)
             yield from _fetch(context, [followed])
             item.followed = followed.result
+
+
+def _end_efforts(context: ClientContext, items: list[Item]) -> None:
+    """The repairs for some queries have served: the next ones begin as usual."""
+    for item in items:
+        for obj in item.operation.objects if item.proofs else ():
+            context.efforts.pop(obj, None)
 
 
 def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:

@@ -5,11 +5,12 @@ from typing import Final
 from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
 from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
 from qunfs.protocol.client.update_round import UpdateRound, adopt, send
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import QueryItem
+from qunfs.protocol.model.messages import QueryItem, QueryReply
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _USUAL_STEPS: Final = 2
@@ -146,7 +147,9 @@ class _Progress:
 def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> None:
     """With some servers left out, one more that is silent when read leaves no view: other servers must be doubted."""
     if context.trust.disputed:
-        context.trust.refused(0, context.cache.lacking(objects))
+        lacking = context.cache.lacking(objects)
+        context.trust.refused(0, lacking)
+        context.trust.missed(lacking)
         context.trust.reconsider(in_vain=False)
 
 
@@ -173,6 +176,14 @@ class JointRead(Reading):
 
     def items(self, claims: tuple[bytes, ...], _chosen: bool) -> tuple[QueryItem, ...]:
         return (QueryItem(self.objects[0], claims, want_auth=True),)
+
+    def note(self, alike: MatchingReplies, servers: int) -> None:
+        super().note(alike, servers)
+        trust, reply = self._context.trust, alike.reply
+        if trust.disputed and isinstance(reply, QueryReply):
+            for result in reply.results:
+                if any(history is not None and not vector for history, vector in result.histories):
+                    trust.withheld(servers)
 
     def judge(self, final: bool) -> bool | None:
         """True when the wanted objects call for a METHOD, or when nobody else will reply soon."""

@@ -34,6 +34,8 @@ _EXPLANATIONS_MAX: Final = 256
 """Explanations looked at: all that there are with up to eight faulty servers."""
 _EXPLANATIONS_TRIED: Final = 4
 """The most plausible ones are tried in turn while nothing new is learnt."""
+_UNEXPLAINED_MAX: Final = 3
+"""Silences in a row that outweigh all disputes.  Fewer may be a lost message or a busy machine."""
 _PARDONED_FOR: Final = 16
 """Operations after which a server may be pardoned for the second time; twice as many for the third, and so on."""
 
@@ -70,6 +72,8 @@ class Trust:
         """The servers that took no request although nothing that they have shown or said was in its way."""
         self._late_ones = self._late_before = 0
         """Those that did not reply to the last one, and to any: faulty servers, or such as have something to fetch."""
+        self._unexplained = 0
+        """How often in a row servers were missed that no explanation can do without."""
         self._learnt = False
         """Whether something has been learnt since the explanations were worked out."""
         self._explanations: list[tuple[int, ...]] = [()]
@@ -184,6 +188,22 @@ class Trust:
         self._late_ones = late
         self._late_before |= late
 
+    def withheld(self, servers: int) -> None:
+        """These were asked for MACs, and showed histories without: that is a refusal too."""
+        self._learnt |= servers & ~self._refusing != 0
+        self._refusing |= servers
+
+    def missed(self, servers: int) -> None:
+        """These were silent although they had nothing to fetch.  If that fits no explanation, the doubts are outdated.
+
+        Servers that once lied may be honest now, and needed because others are down.
+        """
+        is_explained = not servers or next(self._trusted_without(self._refusing | servers), 0) != 0
+        self._unexplained = 0 if is_explained else self._unexplained + 1
+        if self._unexplained >= _UNEXPLAINED_MAX:
+            self._drop_doubts()
+            self._explain_anew()
+
     def denied(self, server: int) -> None:
         """A server says that it has accepted what its histories do not show."""
         self._note(server, Ground.DENIED)
@@ -238,20 +258,29 @@ class Trust:
         """
         self._reporters.clear()
         self._disputes.clear()
-        self._late_before = 0
+        self._late_before = self._unexplained = 0
         self._refusing, self._futile, self._explanations = 0, 0, [()]
 
     def _presumed_refusing(self) -> list[int]:
         """Sets of servers that an explanation should not count on to accept, the most cautious guess first."""
         return [self._refusing | self._late_before, self._refusing | self._late_ones, self._refusing, 0]
 
+    def _trusted_without(self, servers: int) -> Iterator[int]:
+        """The sets that may be the correct servers, if none of these is."""
+        disputes = sorted(self._disputes.items(), key=lambda d: d[1].bit_count(), reverse=True)
+        everyone = (1 << self._quorums.n) - 1
+        return _undisputed(disputes, everyone & ~servers & ~self._convicted(), self._quorums)
+
+    def _convicted(self) -> int:
+        """The servers that are left out under any explanation."""
+        return mask_of([s for s, reporters in self._reporters.items() if self._quorums.exceeds_malevolent(reporters)])
+
     def _explain(self) -> list[tuple[int, ...]]:
         if not self._disputes:
             return [()]
         everyone = (1 << self._quorums.n) - 1
-        disputes = sorted(self._disputes.items(), key=lambda d: d[1].bit_count(), reverse=True)
         for refusing in self._presumed_refusing():
-            trusted = islice(_undisputed(disputes, everyone & ~refusing, self._quorums), _EXPLANATIONS_MAX)
+            trusted = islice(self._trusted_without(refusing), _EXPLANATIONS_MAX)
             found = sorted({tuple(servers_of(everyone & ~each)) for each in trusted}, key=self._plausibility)
             if found:
                 self._refusing &= refusing  # not all of them lie when there is no such set: somebody else was there

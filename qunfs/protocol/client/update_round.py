@@ -9,7 +9,7 @@ from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phas
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
-from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import new_tuple
@@ -41,7 +41,7 @@ class UpdateRound(Phase):
     """A phase that has a candidate accepted; what is sent is a subclass's."""
 
     __slots__ = (
-        "_answer_needed", "_cache", "_effort", "_quorums",
+        "_answer_needed", "_cache", "_effort", "_quorums", "_trust",
         "agreed", "candidate", "contended", "denied", "is_careful", "is_final", "later", "too_late", "unknown",
     )  # fmt: skip
 
@@ -65,6 +65,7 @@ class UpdateRound(Phase):
         """Whether those that have not replied have had their time."""
         self._quorums: QuorumSystem = context.quorums
         self._cache: HistoryCache = context.cache
+        self._trust: Trust = context.trust
         self._answer_needed = name == "METHOD"
         self.candidate = candidate
         refusals_matter = is_careful or context.trust.disputed
@@ -125,9 +126,46 @@ class UpdateRound(Phase):
         if not self.is_careful or self.meets_others():
             return 0.0
         quorum, silent = self._quorums.contains_quorum, mask_of(list(self.asked)) & ~self.replied
-        if self.candidate.kind is Kind.BARRIER or quorum(self.agreed) or not quorum(self.agreed | silent):
+        if self.candidate.kind is Kind.BARRIER or quorum(self._to_build_on()) or not quorum(self.agreed | silent):
             return SETTLE_MIN_S
         return SETTLE_MIN_S * (1 << min(self._effort - _USUAL_EFFORT, _PATIENCE_DOUBLINGS))
+
+    def _to_build_on(self) -> int:
+        """The servers that have agreed, and whose histories the next request can show for that."""
+        return mask_of([s for s in servers_of(self.agreed & ~self.taken_back()) if not self._trust.left_out(s)])
+
+    def may_complain(self, reporter: int, bad: set[tuple[int, int]]) -> bool:
+        """Whether a complaint is a reason to refuse: it is of another server's history, which the request shows."""
+        return any(
+            issuer != reporter and (shown.obj, issuer) in bad
+            for shown in self.shown()
+            for issuer in servers_of(shown.mask)
+        )
+
+    def shown(self) -> tuple[ObjectHistorySet, ...]:
+        """The histories that are sent."""
+        return ()
+
+    def excused(self) -> int:
+        """The servers that may be ahead, and reply as such a one does: with histories that the next step can show.
+
+        Liars could otherwise be ahead on one object for ever, and in the view of another.
+        """
+        servers = 0
+        for reply, mask in self.update_replies():
+            usable = [history for history, vector in reply.histories if history is not None and vector]
+            if len(usable) == len(self.candidate.objects):
+                servers |= mask
+        return servers & (self.later | self.unknown) & (self._saying(Status.FAIL) | self.agreed & ~self.outvoted())
+
+    def outvoted(self) -> int:
+        """The few that answer without effect where a correct server accepts, or the other way round."""
+        answered = self._saying(Status.ANSWERED)
+        few = [side for side in (answered, self.agreed & ~answered) if not self._quorums.exceeds_malevolent(side)]
+        return few[0] if len(few) == 1 else 0
+
+    def _saying(self, status: Status) -> int:
+        return sum([servers for reply, servers in self.update_replies() if reply.status is status])
 
     def taken_back(self) -> int:
         """The servers that accept, and show histories on which the next step cannot build."""
@@ -191,7 +229,7 @@ class UpdateRound(Phase):
 class _Request(UpdateRound):
     """A METHOD, BARRIER or COPY: one body for all servers, and the column of MACs that each can check."""
 
-    __slots__ = ("_body", "_head", "_vectors")
+    __slots__ = ("_body", "_head", "_request", "_vectors")
 
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
         request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
@@ -199,6 +237,7 @@ class _Request(UpdateRound):
         if request.kind is Kind.METHOD:  # what it was conditioned on becomes the base
             expected = tuple([ReplicaHistory((record, candidate)) for record in conditioned])
         super().__init__(_NAMES[request.kind], context, candidate, home, everyone, expected)
+        self._request = request
         self._body = pack_update_body(request)
         self._head = b""
         self._vectors: list[bytes] = []
@@ -206,6 +245,9 @@ class _Request(UpdateRound):
             self._vectors += context.cache.vectors(shown)
         for shown in request.evidence:
             self._vectors += context.cache.vectors(shown)
+
+    def shown(self) -> tuple[ObjectHistorySet, ...]:
+        return self._request.views + self._request.evidence
 
     def begin_anew(self) -> None:
         super().begin_anew()
@@ -300,13 +342,17 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
                     if issuer != reporter and _is_counted_on(trust, reporter):
                         context.cache.forget(obj, issuer)
             hindered |= bool(bad) or trust.met_late
-            complained |= 1 << reporter if bad or void or trust.met_late else 0
+            complained |= 1 << reporter if phase.may_complain(reporter, bad) or void or trust.met_late else 0
     if done:
         return
     phase.contended = phase.meets_others()
     if trust.disputed and not phase.contended and _must_be_accepted(phase):
-        refusing = (phase.replied & ~phase.agreed | phase.taken_back()) & ~(phase.later | phase.unknown | complained)
-        trust.refused(refusing, (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0)
+        refusing = phase.replied & ~phase.agreed | phase.taken_back() | phase.outvoted()
+        refusing &= ~(phase.excused() | complained)
+        silent = (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0
+        trust.refused(refusing, silent)
+        if phase.candidate.kind is Kind.BARRIER:
+            trust.missed(silent)
     if hindered or trust.disputed:
         trust.reconsider(in_vain=not phase.contended)
 
