@@ -39,11 +39,11 @@ def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
 
 def test_a_mutant_that_nothing_notices_survives() -> None:
     """And one whose tests cannot be run is not taken for dead."""
-    harmless = Mutant("harmless", "none", "nowhere", lambda: None, ("tests/protocol/test_roll.py",))
+    harmless = Mutant("harmless", "none", "nowhere", lambda: None, ("tests/protocol/test_object_list.py",))
     MUTANTS[harmless.name] = harmless
     try:
         survived = try_mutant(harmless, 0)
-        untried = try_mutant(replace(harmless, killers=("tests/protocol/test_roll.py::test_no_such",)), 0)
+        untried = try_mutant(replace(harmless, killers=("tests/protocol/test_object_list.py::test_no_such",)), 0)
         superfluous = try_mutant(replace(harmless, superfluous="it does nothing"), 0)
     finally:
         del MUTANTS[harmless.name]
@@ -74,7 +74,7 @@ def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.Monke
     def with_other_parameters() -> None:
         replace_function(VersionStore.roll, lambda self: None)
 
-    unfit = Mutant("unfit", "none", "nowhere", with_other_parameters, ("tests/protocol/test_roll.py",))
+    unfit = Mutant("unfit", "none", "nowhere", with_other_parameters, ("tests/protocol/test_object_list.py",))
     monkeypatch.setitem(MUTANTS, unfit.name, unfit)
     verdict = try_mutant(unfit, 0)
     assert verdict.word == "NOT TRIED"

@@ -73,7 +73,7 @@ def others_pass_for_liars() -> None:
 @mutant(
     "what others do is no reason to doubt",
     TURNS,
-    "tests/protocol/test_trust.py::test_what_other_clients_do_is_no_reason_to_doubt_others",
+    "tests/protocol/test_server_choice.py::test_what_other_clients_do_is_no_reason_to_doubt_others",
 )
 def contention_is_held_against_servers() -> None:
     """Whoever is held up by other clients soon forgets which servers lie."""

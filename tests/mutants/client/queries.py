@@ -13,10 +13,10 @@ QUERIES = "docs/protocol.md, the query rule"
 SNAPSHOTS = "docs/protocol.md, snapshots"
 NOBODY = "docs/protocol.md, what nobody can do"
 
-ANSWERING = "tests/protocol/test_answering.py"
+ANSWERING = "tests/protocol/test_query_rule.py"
 RULES = "tests/protocol/test_rules_queries.py"
 SLOW_MESSAGES = "tests/simulation/test_siege.py::test_joint_reads_among_slow_messages[0]"
-QUERYING = "tests/protocol/test_querying.py"
+QUERYING = "tests/protocol/test_query_round.py"
 FINDINGS = "tests/protocol/test_evidence.py"
 
 

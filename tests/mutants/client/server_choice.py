@@ -16,7 +16,7 @@ REPAIR = "docs/protocol.md, a client alone; paper 3.4"
 EVIDENCE = "docs/protocol.md, evidence"
 
 RULES = "tests/protocol/test_rules_client.py"
-TRUST = "tests/protocol/test_trust.py"
+TRUST = "tests/protocol/test_server_choice.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
 FINDINGS = "tests/protocol/test_evidence.py"
 

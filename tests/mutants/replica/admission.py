@@ -12,7 +12,7 @@ LISTS = "docs/protocol.md, lists of objects"
 FLOODS = "docs/protocol.md, smaller rules"
 
 RULES = "tests/protocol/test_rules_server.py"
-ROLL = "tests/protocol/test_roll.py"
+ROLL = "tests/protocol/test_object_list.py"
 HOSTILE = "tests/protocol/test_hostile_input.py"
 
 

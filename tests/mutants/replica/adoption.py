@@ -12,7 +12,7 @@ ADOPTION = "docs/protocol.md, vouched adoption; paper 3.5, inline repair"
 SYNC = "docs/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
 
 RULES = "tests/protocol/test_rules_adoption.py"
-SYNCING = "tests/protocol/test_sync.py"
+SYNCING = "tests/protocol/test_object_sync.py"
 FAIR = "tests/protocol/test_rules_adoption.py::test_one_client_does_not_take_what_others_need_to_adopt"
 
 

@@ -14,7 +14,7 @@ SYNC = "docs/protocol.md, smaller rules (syncs); paper 3.5, retrieving object ve
 EVIDENCE = "docs/protocol.md, evidence"
 SIZES = "docs/decisions/0002, object sync"
 
-SYNCING = "tests/protocol/test_sync.py"
+SYNCING = "tests/protocol/test_object_sync.py"
 RULES = "tests/protocol/test_rules_adoption.py"
 FETCHING = "tests/adversaries/test_fetching.py"
 FINDINGS = "tests/protocol/test_evidence.py"
