@@ -35,6 +35,8 @@ RESULTS = [
     *(record("counter", b, 2000 / (1 + b), clients=16, operation="fetch") for b in range(3)),
     *(record("pbft", b, 900 / (1 + b)) for b in (1, 2)),
     *(record("details", 1, variant=name) for name in ("Q/U", "uncached OHS")),
+    record("registers", variant="Q/U"),
+    record("registers", variant="U-masking", operation="write"),
     record("contention", operation="fetch", parts=CONTENTION),
     record("nfs", parts=[part("getattr", type="query"), part("create", type="update")]),
     record("postmark", 0, operation="transaction", variant="direct"),

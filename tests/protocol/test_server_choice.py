@@ -160,6 +160,27 @@ def test_servers_that_are_silent_in_turn_are_all_left_out() -> None:
     assert [server for server in range(16) if trust.left_out(server)] == [0, 1, 2]
 
 
+def test_a_correct_server_that_once_refused_is_not_left_out_for_ever() -> None:
+    """Server 1 was busy once.  The liar, 0, takes barriers and is silent at every copy."""
+    trust = Trust(threshold(1))
+    trust.accuse(1, 0)
+    trust.refused(1 << 1, 0)
+    for _ in range(4):
+        for silent in (0, 1 << 0):
+            trust.refused(0, silent)
+            trust.reconsider()
+    assert not trust.left_out(1)
+
+
+def test_three_silences_that_nothing_explains_end_the_doubts() -> None:
+    trust = Trust(threshold(1))
+    _accused(trust, 5)
+    for _ in range(3):
+        assert trust.left_out(5)
+        trust.missed(1 << 3)
+    assert not trust.left_out(5)
+
+
 def test_what_other_clients_do_is_no_reason_to_doubt_others() -> None:
     trust = Trust(threshold(1))
     trust.accuse(4, 0)

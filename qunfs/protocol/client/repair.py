@@ -27,7 +27,8 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
     progress = _Progress(context)
     while True:
         may_skip_read = progress.has_current_histories()
-        if progress.is_held_up():  # before the read: a plan must not outlive the histories it shows
+        # before the read: a plan must not outlive the histories it shows
+        if progress.is_held_up() and not progress.copies_at_once(need, aim):
             context.trust.reconsider(in_vain=not progress.contended)
             pause = progress.pause()
             if pause is not None:
@@ -117,9 +118,11 @@ class _Progress:
 
     def is_held_up(self) -> bool:
         """Whether the repair takes more steps than usual, or has to wait for its turn."""
-        if self._done and self._is_alone and not self._waited_at:
-            return False
         return self.steps >= _USUAL_STEPS or self._until_turn_s > 0
+
+    def copies_at_once(self, need: frozenset[int], aim: frozenset[int]) -> bool:
+        """Whether a careful barrier allows a COPY.  After any other step it pauses: clocks may have to catch up."""
+        return self._done and self._is_alone and not self._waited_at and _copies(self.plan(need, aim, 0))
 
     def asks_everyone(self) -> bool:
         """Whether to go beyond the preferred quorum."""

@@ -241,8 +241,8 @@ class Trust:
         it another's, or that it refuses in any case.  There are few such things (docs/protocol.md).
         """
         if self._learnt:
-            self._learnt, self._futile = False, 0
-            self._explanations = self._explain()
+            self._learnt = False
+            self._go_by(self._explain())
         if self._futile and self._futile % (_PATIENCE * len(self._explanations)) == 0:
             self._drop_doubts()
         self._doubted = self._explanations[self._futile // _PATIENCE % len(self._explanations)]
@@ -250,6 +250,11 @@ class Trust:
         self._preferences.clear()
         self._late.failed(_PATIENCE, self.met_late, self._wall_ns())
         self.met_late = False
+
+    def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
+        """News that changes no explanation gives them no more time: a liar can repeat it for ever."""
+        if explanations != self._explanations:
+            self._explanations, self._futile = explanations, 0
 
     def _drop_doubts(self) -> None:
         """No explanation has helped, so start afresh; a malevolent server is soon accused again.

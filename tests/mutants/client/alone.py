@@ -96,10 +96,10 @@ def silence_in_reads_teaches_nothing() -> None:
 @mutant(
     "silence that nothing explains ends all doubts",
     ALONE,
-    f"{EXCUSES}::test_the_bound_holds[honest_again_and_another_is_down]",
+    "tests/protocol/test_server_choice.py::test_three_silences_that_nothing_explains_end_the_doubts",
 )
 def doubts_outlast_any_silence() -> None:
-    """A former liar stays left out for ever although another server is down."""
+    """A former liar stays left out for long although another server is down."""
     returns(Trust.missed, None)
 
 

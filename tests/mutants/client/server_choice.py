@@ -145,3 +145,13 @@ def whoever_is_behind_lies() -> None:
 def refusals_are_lies() -> None:
     """A correct server that refuses is taken for a liar."""
     returns(query_round._is_answer, True, inside=query_round._contradicted)
+
+
+@mutant(
+    "doubts that do not help are dropped",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_a_correct_server_that_once_refused_is_not_left_out_for_ever",
+)
+def old_news_prolongs_doubts() -> None:
+    """A silence that changes no explanation keeps a wrong one for ever."""
+    replace(Trust._go_by, lambda self, explanations: vars(self).update(_explanations=explanations, _futile=0))
