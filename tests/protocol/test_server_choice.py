@@ -181,6 +181,25 @@ def test_three_silences_that_nothing_explains_end_the_doubts() -> None:
     assert not trust.left_out(5)
 
 
+def test_of_two_in_a_dispute_the_one_that_accepts_is_kept() -> None:
+    for idle in (0, 4):
+        trust = Trust(threshold(1))
+        trust.accuse(4, 0)
+        trust.agreed(0b111111 & ~(1 << idle))
+        trust.reconsider()
+        assert [server for server in range(6) if trust.left_out(server)] == [idle]
+
+
+def test_refusals_and_failures_beside_a_rival_do_not_count() -> None:
+    trust = Trust(threshold(1))
+    trust.accuse(4, 0)
+    trust.refused(1 << 0, 0)
+    for _ in range(20):
+        trust.met_rival()
+        trust.reconsider()
+        assert trust.left_out(4)
+
+
 def test_what_other_clients_do_is_no_reason_to_doubt_others() -> None:
     trust = Trust(threshold(1))
     trust.accuse(4, 0)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.bounds import rounds_alone_max
-from tests.simulation.runner import complaint, options, run
+from tests.simulation.runner import Workers, complaint, options, run
 from tests.simulation.shares import shares
 from tests.simulation.world import Plan
 
@@ -12,7 +12,6 @@ SIEGES = [
     Plan(0, malevolent=0, workload="siege"),
     Plan(1, mode="liveness", workload="siege"),
     Plan(3, 3, mode="liveness", workload="siege"),
-    Plan(1000368, 4, mode="liveness", workload="siege"),
     Plan(1, mode="liveness", levels=((0, 1), (0, 1)), workload="siege"),
 ]
 SNAPSHOTS = range(10)
@@ -24,6 +23,13 @@ def test_a_siege(plan: Plan) -> None:
     outcome = run(plan)
     assert outcome.violation is None, complaint(outcome)
     assert outcome.seen["siege rounds"] > 100
+
+
+def test_sieges_that_once_went_wrong() -> None:
+    """By workers, which run compiled code: they are long."""
+    plans = [Plan(1000368, 4, mode="liveness", workload="siege"), Plan(2000064, 5, workload="siege")]
+    with Workers(len(plans)) as workers:
+        assert [outcome.violation for outcome in workers.run(plans)] == [None, None]
 
 
 @pytest.mark.parametrize("malevolent", [0, 1])

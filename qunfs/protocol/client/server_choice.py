@@ -34,6 +34,8 @@ _EXPLANATIONS_MAX: Final = 256
 """Explanations looked at: all that there are with up to eight faulty servers."""
 _EXPLANATIONS_TRIED: Final = 4
 """The most plausible ones are tried in turn while nothing new is learnt."""
+_ROUNDS_WEIGHED: Final = 4
+"""The last rounds by which it is judged which servers a client can best do without."""
 _UNEXPLAINED_MAX: Final = 3
 """Silences in a row that outweigh all disputes.  Fewer may be a lost message or a busy machine."""
 _PARDONED_FOR: Final = 16
@@ -72,6 +74,8 @@ class Trust:
         """The servers that took no request although nothing that they have shown or said was in its way."""
         self._late_ones = self._late_before = 0
         """Those that did not reply to the last one, and to any: faulty servers, or such as have something to fetch."""
+        self._agreed: list[int] = []
+        """Those that agreed in each of the last rounds that a correct server agreed in."""
         self._unexplained = 0
         """How often in a row servers were missed that no explanation can do without."""
         self._learnt = False
@@ -188,6 +192,17 @@ class Trust:
         self._late_ones = late
         self._late_before |= late
 
+    def agreed(self, servers: int) -> None:
+        """These have agreed to a request.  Beside rivals that says more than refusals do."""
+        if self._quorums.exceeds_malevolent(servers):
+            self._agreed = [*self._agreed[1 - _ROUNDS_WEIGHED :], servers]
+            self._learnt = True
+
+    def met_rival(self) -> None:
+        """Another client is at work: it may be the cause of the last refusals, and of the explanation's failures."""
+        self._refusing = self._late_ones = self._late_before = self._futile = 0
+        self._learnt = True
+
     def withheld(self, servers: int) -> None:
         """These were asked for MACs, and showed histories without: that is a refusal too."""
         self._learnt |= servers & ~self._refusing != 0
@@ -198,7 +213,7 @@ class Trust:
 
         Servers that once lied may be honest now, and needed because others are down.
         """
-        is_explained = not servers or next(self._trusted_without(self._refusing | servers), 0) != 0
+        is_explained = not servers or next(self._trusted_without(servers), 0) != 0
         self._unexplained = 0 if is_explained else self._unexplained + 1
         if self._unexplained >= _UNEXPLAINED_MAX:
             self._drop_doubts()
@@ -253,8 +268,9 @@ class Trust:
 
     def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
         """News that changes no explanation gives them no more time: a liar can repeat it for ever."""
-        if explanations != self._explanations:
-            self._explanations, self._futile = explanations, 0
+        if set(explanations) != set(self._explanations):
+            self._futile = 0
+        self._explanations = explanations
 
     def _drop_doubts(self) -> None:
         """No explanation has helped, so start afresh; a malevolent server is soon accused again.
@@ -389,9 +405,12 @@ class Trust:
         self._preferences.clear()
 
     def _plausibility(self, servers: tuple[int, ...]) -> tuple[int, int, tuple[int, ...]]:
-        """Few servers, and rather those that issued than those that complained: a liar's complaints are harmless."""
+        """Few servers that have seldom agreed lately, and rather those that issued than those that complained."""
         accusations = sum(self._reporters.get(server, 0).bit_count() for server in servers)
-        return len(servers), -accusations, servers
+        return len(servers) + self._agreements_of(mask_of(servers)), -accusations, servers
+
+    def _agreements_of(self, servers: int) -> int:
+        return sum([(servers & agreed).bit_count() for agreed in self._agreed])
 
 
 class _Late:

@@ -292,8 +292,9 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     ends_update = phase.ends_update(outcome.done)
     if context.efforts or not ends_update:
         _count_effort(context.efforts, phase, ends_update)
-    if not outcome.done or len(phase.alike) > 1 or (phase.is_careful and not ends_update):
-        _note_complaints(context, phase, ends_update if phase.is_careful else outcome.done)
+    teaches = not outcome.done or (not ends_update and (phase.is_careful or context.trust.disputed))
+    if teaches or len(phase.alike) > 1:
+        _note_complaints(context, phase, not teaches)
         if outcome.done:
             context.trust.contradicted(phase.contradicted(outcome))
     for server in servers_of(phase.denied):
@@ -346,11 +347,16 @@ def _note_complaints(context: ClientContext, phase: UpdateRound, done: bool) -> 
     if done:
         return
     phase.contended = phase.meets_others()
+    if trust.disputed:
+        trust.agreed(phase.agreed & ~phase.taken_back())
+        if phase.contended:
+            trust.met_rival()
     if trust.disputed and not phase.contended and _must_be_accepted(phase):
         refusing = phase.replied & ~phase.agreed | phase.taken_back() | phase.outvoted()
         refusing &= ~(phase.excused() | complained)
         silent = (1 << context.quorums.n) - 1 & ~phase.replied if phase.is_final else 0
-        trust.refused(refusing, silent)
+        may_be_a_rival = not phase.is_careful and not context.quorums.contains_quorum(phase.agreed)
+        trust.refused(0 if may_be_a_rival else refusing, silent)
         if phase.candidate.kind is Kind.BARRIER:
             trust.missed(silent)
     if hindered or trust.disputed:

@@ -155,3 +155,23 @@ def refusals_are_lies() -> None:
 def old_news_prolongs_doubts() -> None:
     """A silence that changes no explanation keeps a wrong one for ever."""
     replace(Trust._go_by, lambda self, explanations: vars(self).update(_explanations=explanations, _futile=0))
+
+
+@mutant(
+    "servers that accept are kept",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_of_two_in_a_dispute_the_one_that_accepts_is_kept",
+)
+def acceptances_weigh_nothing() -> None:
+    """Beside rivals a correct server stays left out, and a liar that never accepts stays in."""
+    returns(Trust._agreements_of, 0)
+
+
+@mutant(
+    "rivals explain refusals",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_refusals_and_failures_beside_a_rival_do_not_count",
+)
+def rivals_are_held_against_servers() -> None:
+    """Malevolent clients have a correct one drop the right explanation."""
+    returns(Trust.met_rival, None)
