@@ -5,12 +5,13 @@ from random import Random
 import pytest
 
 from qunfs.protocol.client.history_cache import HistoryCache, to_claim
+from qunfs.protocol.client.repair import JointRead
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.client.update_round import Outcome, UpdateRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistory
-from qunfs.protocol.model.messages import Culled, Shown, Status, UpdateReply
+from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.quorum import servers_of, threshold
 from tests.protocol.scripted import A, B, C, Scripted
@@ -229,6 +230,26 @@ def test_what_keeps_nothing_from_being_done_is_noted_all_the_same() -> None:
     assert [(f.server, f.others) for f in client.findings()] == [(0, (3,)), (3, (0,))]
     assert client._trust.suspicion == {}
     assert sorted(client._context.cache.histories(A)) == [0, 1, 2, 3, 4, 5]
+
+
+@pytest.mark.pure
+def test_being_ahead_excuses_only_who_shows_it_with_macs() -> None:
+    phase = Round("COPY", _client()._context, RECORD, A, True)
+    phase.later = 0b111
+    with_macs = FAIL._replace(histories=(Shown(RIVAL, bytes(16 * Q.n)),))
+    for server, reply in enumerate((with_macs, FAIL, UpdateReply(Status.BUSY), with_macs)):
+        phase.take_untrusted(server, reply.pack(0), Q.n)
+    assert phase.excused() == 0b1
+
+
+def test_who_withholds_macs_in_a_read_is_the_one_left_out() -> None:
+    context = _client()._context
+    context.trust.accuse(4, 0)
+    read = JointRead(context, frozenset((A,)), (A,), A, True)
+    read.take_untrusted(0, QueryReply((QueryResult(Code.OK, (RECORD.lt,), b"", (Shown(TAKEN, b""),)),)).pack(0), Q.n)
+    read.note_new()
+    context.trust.reconsider()
+    assert [server for server in range(Q.n) if context.trust.left_out(server)] == [0]
 
 
 def _complained_to(*culled: Culled, done: bool = False) -> Client:

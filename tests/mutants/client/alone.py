@@ -10,6 +10,7 @@ from tests.mutants.patching import replace, returns, wrap
 
 ALONE = "docs/protocol.md, a client alone"
 
+RULES = "tests/protocol/test_rules_client.py"
 EXCUSES = "tests/adversaries/test_excuses.py"
 CARE = "tests/adversaries/test_care.py"
 
@@ -145,13 +146,15 @@ def readers_stay_careful() -> None:
     returns(query._end_efforts, None)
 
 
-@mutant("who is ahead must say so, and show it", ALONE, f"{EXCUSES}::test_the_bound_holds[ahead_on_one_object]")
+@mutant(
+    "who is ahead must say so, and show it", ALONE, f"{RULES}::test_being_ahead_excuses_only_who_shows_it_with_macs"
+)
 def being_ahead_excuses_anything() -> None:
     """Liars that are ahead on one object stay in the view of another."""
     replace(UpdateRound.excused, lambda self: self.later | self.unknown)
 
 
-@mutant("to withhold MACs is to refuse", ALONE, f"{EXCUSES}::test_the_bound_holds[no_macs_when_read]")
+@mutant("to withhold MACs is to refuse", ALONE, f"{RULES}::test_who_withholds_macs_in_a_read_is_the_one_left_out")
 def macs_may_be_withheld() -> None:
     """Liars stay ahead with histories that no barrier can show."""
     returns(Trust.withheld, None)
