@@ -12,7 +12,7 @@ from tests.adversaries.alone_world import NotDone, World
 from tests.adversaries.framing import Framers, Strategy, UnevenWorld
 
 OBJ = 600
-LIAR, FRAMED = 1, 0
+LIAR, FRAMED, SLOWEST = 1, 0, 5
 MANY_REQUESTS = 10
 
 
@@ -51,9 +51,16 @@ def test_one_set_explains_all(refusing: int, silent: int) -> None:
 
 
 def test_complaints_after_a_quorum_has_accepted_count() -> None:
+    """Nobody can tell yet which side lies, so the client does without the side that has not accepted."""
     world, context = _stage(Strategy("slowest", "never", "repairs", "top"))
     _run(world, 2)
-    assert context.trust.left_out(LIAR)
+    assert [server for server in range(6) if context.trust.left_out(server)] == [SLOWEST]
+
+
+def test_a_liar_that_accepts_everything_is_left_out_in_the_end() -> None:
+    world, context = _stage(Strategy("slowest", "never", "repairs", "top"))
+    world.run("update", (OBJ,))
+    assert [server for server in range(6) if context.trust.left_out(server)] == [LIAR]
 
 
 def test_a_copy_follows_its_barrier_at_once() -> None:

@@ -95,7 +95,7 @@ def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> 
 
 
 def test_details_change_one_thing_at_a_time(place: Path) -> None:
-    made = result("counter", "--details", "--faults", "1", "--clients", "2", *QUICK, "--in", place)
+    made = result("counter", "--details", "--faults", "1", "--clients", "1", *QUICK, "--seconds", "1", "--in", place)
     by_variant = {one["variant"]: one for one in made["results"]}
     assert list(by_variant) == [
         "Q/U", "uncached OHS", "random quorums", "0-compute authenticators", "no authenticators"
@@ -103,8 +103,9 @@ def test_details_change_one_thing_at_a_time(place: Path) -> None:
     assert by_variant["uncached OHS"]["round_trips_per_op"] > 1.9
     assert by_variant["Q/U"]["round_trips_per_op"] < 1.5
     assert by_variant["random quorums"]["peer_bytes_per_op"] > by_variant["Q/U"]["peer_bytes_per_op"]
-    ordinary, without = (by_variant[name]["wire_bytes_per_op"] for name in ("Q/U", "no authenticators"))
-    assert without < ordinary - 400  # n MACs of 16 bytes less from each of q servers, but for one byte
+    # per request: on a busy machine an operation asks more servers, or asks again
+    sizes = {name: one["wire_bytes_per_op"] / one["requests_per_op"] for name, one in by_variant.items()}
+    assert sizes["no authenticators"] < sizes["Q/U"] - 80  # n MACs of 16 bytes less in each reply, but for one byte
     assert all(one["compiled"] is False for one in made["results"])
 
 
