@@ -76,6 +76,8 @@ class OpenFile:
     """Until when pages of a mapping leave the time as it is, because it was set after them."""
     lock: CheapLock = field(default_factory=CheapLock)
     """Held while sizes travel: two SETATTRs under way could take effect in the wrong order."""
+    writers: set[int] = field(default_factory=set)
+    """The numbers of the handles for writing of which no descriptor has been closed yet."""
 
     @property
     def known(self) -> fattr3:
@@ -149,7 +151,10 @@ class Files:
         cache: AttributeCache,
         names: NameCache,
         now_ns: Callable[[], int] = WALL.now,
+        afterwards: Callable[[int, Callable[[], None]], None] = lambda _, action: action(),
     ) -> None:
+        """``afterwards`` does something once the replicas have all updates of an object."""
+        self._afterwards = afterwards
         self.cache: Final = cache
         self.names: Final = names
         self.now_ns: Final = now_ns
@@ -236,8 +241,7 @@ class Files:
         file = self._open.get(obj)
         in_use = file is not None and (file.handles or file.fd is not None)
         if status is nfsstat3.NFS3ERR_STALE and is_file(obj) and not in_use:
-            with _contents_left(obj):
-                self._contents.discard(obj)
+            self._dispose(obj, self._contents.discard)
         self.check(status, obj)
 
     def seen_here(self, attributes: fattr3) -> fattr3:
@@ -279,8 +283,7 @@ class Files:
         file = self._open.get(obj)
         if file is None:
             self._atimes.pop(obj, None)
-            with _contents_left(obj):
-                self._contents.discard(obj)
+            self._dispose(obj, self._contents.discard)
             return
         if not file.removed:
             if not file.loaded:
@@ -293,8 +296,20 @@ class Files:
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
             file.loaded = file.removed = True
-        with _contents_left(obj):
-            self._contents.detach(obj)
+        self._dispose(obj, self._contents.detach)
+
+    def _dispose(self, obj: int, remove: Callable[[int], None]) -> None:
+        """Remove the contents of a file once its name cannot come back; a failure does not undo the file's removal."""
+
+        def attempt() -> None:
+            try:
+                remove(obj)
+            except OSError as error:
+                log.warning(
+                    "contents of removed object %x stay in the contents folder until qunfs fsck: %s", obj, error
+                )
+
+        self._afterwards(obj, attempt)
 
     def directory_removed(self, attributes: fattr3) -> None:
         """A directory went away: programs may still be in it, or have it open, and look at it."""
@@ -311,15 +326,6 @@ class Files:
     def removed_elsewhere(self, file: OpenFile) -> None:
         """The service does not know an open file any more."""
         self.removed(file.object, file.known)
-
-
-@contextmanager
-def _contents_left(obj: int) -> Iterator[None]:
-    """The contents of a file without a name are to go; that they cannot does not undo its removal."""
-    try:
-        yield
-    except OSError as error:
-        log.warning("contents of removed object %x stay in the contents folder until qunfs fsck: %s", obj, error)
 
 
 def _remember(values: OrderedDict[int, T], obj: int, value: T, values_max: int = TIMES_MAX) -> None:

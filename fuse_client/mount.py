@@ -19,8 +19,11 @@ import trio
 
 from fuse_client import interrupts
 from fuse_client.contents import ContentStore
+from fuse_client.gathering import gathering
 from fuse_client.operations import QunfsOperations
 from qunfs import mounts
+from qunfs.delegation.holder import Mode
+from qunfs.driver.holder import HoldingClient
 from qunfs.nfs.service import MetadataService
 from qunfs.processes import followed
 from qunfs.protocol.model.errors import LocalError
@@ -61,6 +64,8 @@ class MountOptions:
     mount did is then seen after the time-outs (the ``nocto`` of nfs(5))."""
     fsname: str = "qunfs"
     """What the mount table shows as the device."""
+    delegations: Mode = Mode.WRITE_THROUGH
+    """It takes a :class:`HoldingClient`; and a time-out of 0, which says to ask always, turns them off."""
 
     def fuse_options(self) -> set[str]:
         """The options for libfuse."""
@@ -76,11 +81,13 @@ async def serve(
     options: MountOptions = MountOptions(),
     on_ready: Callable[[], None] = lambda: None,
     give_up: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
+    client: HoldingClient | None = None,
 ) -> None:
     """Mount, and serve until unmounted from outside or cancelled; unmounted it is in any case when this returns.
 
     ``on_ready`` is called once the kernel talks to the mount, ``give_up`` with a task that waits for the service on
-    behalf of a program that is being killed.  Raises LocalError when it cannot be mounted.
+    behalf of a program that is being killed.  ``client`` is the one beneath the service, for delegations.
+    Raises LocalError when it cannot be mounted.
     """
     if not _one_session.acquire(blocking=False):
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
@@ -88,15 +95,18 @@ async def serve(
         await _check(mountpoint, contents)
         _raise_descriptor_limit()
         store = ContentStore(contents)
+        mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
-            operations = QunfsOperations(
-                service,
-                store,
-                attr_timeout=options.attr_timeout,
-                entry_timeout=options.entry_timeout,
-                revalidate=options.revalidate,
-            )
-            await _Session(operations, mountpoint, give_up).run(options, on_ready)
+            async with gathering(client, mode, contents, store.identity) as gathered:
+                operations = QunfsOperations(
+                    service,
+                    store,
+                    attr_timeout=options.attr_timeout,
+                    entry_timeout=options.entry_timeout,
+                    revalidate=options.revalidate,
+                    gathering=gathered,
+                )
+                await _Session(operations, mountpoint, give_up).run(options, on_ready)
         finally:
             store.close()
     finally:

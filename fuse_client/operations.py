@@ -7,6 +7,7 @@ The handlers pass the work on:
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
 * ``file_io``: contents
+* ``gathering``: updates that reach the replicas later
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
@@ -14,6 +15,7 @@ request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
 """
 
 import errno
+import os
 from collections.abc import Sequence
 from itertools import count
 from typing import Any, Final
@@ -31,6 +33,7 @@ from fuse_client.directories import Directories, OpenDirectory
 from fuse_client.errors import handler, prompt_handler
 from fuse_client.file_io import FileIO
 from fuse_client.files import Files, Handle
+from fuse_client.gathering import Gathering
 from fuse_client.getattr import AttributeReader
 from fuse_client.interrupts import interruptible
 from fuse_client.name_cache import NameCache
@@ -61,11 +64,13 @@ class QunfsOperations(pyfuse3.Operations):
         attr_timeout: float = 1.0,
         entry_timeout: float = 1.0,
         revalidate: bool = True,
+        gathering: Gathering | None = None,
     ) -> None:
         """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
         super().__init__()
         self._service = service
         self._contents = contents
+        self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
@@ -76,7 +81,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._capabilities = Capabilities(service)
         self._cache = AttributeCache(attr_timeout)
         names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
-        self._files = files = Files(contents, self._cache, names)
+        self._files = files = Files(contents, self._cache, names, afterwards=self._gathering.afterwards)
         self._directories = directories = Directories(service, files, names)
         self._last_lookup = LastLookup(self._cache.now)
         caches = CacheUpdates(files, directories)
@@ -155,6 +160,10 @@ class QunfsOperations(pyfuse3.Operations):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
+        file = self._files.find(inode) if self._gathering.joins_changes else None
+        if file is not None and file.writers and not fields.update_size:
+            with self._gathering.deferring(inode):
+                return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
         return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
 
     # --- names --------------------------------------------------------------------------------------------------------
@@ -234,11 +243,13 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
-    def _register(self, handle: Handle, thread: int) -> int:
+    def _register(self, handle: Handle, thread: int, flags: int) -> int:
         """Give a new handle the number by which the kernel will refer to it."""
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
+        if flags & os.O_ACCMODE != os.O_RDONLY:
+            handle.file.writers.add(number)
         return number
 
     @handler
@@ -248,14 +259,14 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._io.opened_new(made, caller_of(ctx, credentials), flags)
-        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid)), self._attributes.entry(made, asked)
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags)), self._attributes.entry(made, asked)
 
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
         handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
         handle.credentials = caller_of(ctx, credentials)
-        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid))
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags))
 
     @prompt_handler
     def read(self, fh: int, off: int, size: int) -> bytes:
@@ -268,7 +279,13 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def flush(self, fh: int) -> None:
         handle = self._handles[fh]
-        if handle.file.dirty:
+        handle.file.writers.discard(fh)  # here, since the release may come after the program's next call
+        if self._gathering.holds_up_close(handle.file.object):
+            with interruptible(handle.thread):
+                with self._gathering.deferring(handle.file.object):
+                    await self._io.flush(handle.file)
+                await self._gathering.flush()
+        elif handle.file.dirty:
             with interruptible(handle.thread):
                 await self._io.flush(handle.file)
 
@@ -277,10 +294,13 @@ class QunfsOperations(pyfuse3.Operations):
         handle = self._handles[fh]
         with interruptible(handle.thread):
             await self._io.fsync(handle)
+            await self._gathering.sync()
 
     @handler
     async def release(self, fh: int) -> None:
-        await self._io.release(self._handles.pop(fh))
+        handle = self._handles.pop(fh)
+        handle.file.writers.discard(fh)
+        await self._io.release(handle)
 
     # --- directories --------------------------------------------------------------------------------------------------
 
@@ -295,8 +315,10 @@ class QunfsOperations(pyfuse3.Operations):
     async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         await self._directory_reader.readdir(self._listings[fh], start_id, token)
 
-    async def fsyncdir(self, fh: int, datasync: bool) -> None:
-        pass  # updates are as durable as they get when they are answered
+    @handler
+    async def fsyncdir(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - names are sent either way
+        with interruptible(self._listings[fh].thread):
+            await self._gathering.sync()
 
     @prompt_handler
     def releasedir(self, fh: int) -> None:

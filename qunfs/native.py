@@ -33,7 +33,13 @@ _MODULES: Final = (
     "server/store.py",
     "server/turns.py",
 )
-_PACKAGES: Final = ("qunfs/protocol", "qunfs/objects", "qunfs/registers", "bench/baselines/pbft/core")
+_PACKAGES: Final = (
+    "qunfs/protocol",
+    "qunfs/objects",
+    "qunfs/delegation",
+    "qunfs/registers",
+    "bench/baselines/pbft/core",
+)
 """The last one is what ours is compared with: compiled as well, or the comparison would not be fair."""
 _KNOWN_TO_THEM: Final = (*_PACKAGES, "qunfs/net", "server")
 """Constants of these may have gone into any compiled module; the import contracts keep others out."""

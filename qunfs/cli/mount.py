@@ -41,7 +41,8 @@ def mount(
 
     Options: attr_timeout=SECONDS, entry_timeout=SECONDS (1 each; 0 = always ask the replicas), nocto (an open does not
     ask again, nor does a name that was not there; other mounts' changes show after the time-outs), allow_other (the
-    default when root mounts).
+    default when root mounts), async (faster: changes reach the replicas some 30 ms late, or at fsync; a crash of this
+    machine loses them), nodeleg (hold no delegations, so that no other client ever waits for this one).
 
     \b
     Example:

@@ -77,22 +77,25 @@ def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 def _fuse_options(given: dict[str, str | None]) -> "MountOptions":
     from fuse_client.mount import MountOptions
+    from qunfs.delegation.holder import Mode
 
     typed = typed_options(given)
     believe_cache = typed.pop("nocto", False)
-    return MountOptions(**typed, revalidate=not believe_cache)  # type: ignore[arg-type]  # typed_options has checked
+    mode = Mode.NONE if typed.pop("nodeleg", False) else Mode.ASYNC if typed.pop("async", False) else Mode.WRITE_THROUGH
+    return MountOptions(**typed, delegations=mode, revalidate=not believe_cache)  # type: ignore[arg-type]  # typed_options has checked
 
 
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Whether it was mounted at all before a signal ended it."""
     import fuse_client.mount
     import fuse_client.request_loop
-    from qunfs.driver.client import open_client
+    from qunfs.driver.holder import HoldingClient
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request.options)
     mounted = False
-    async with open_client(request.cluster, request.client, REGISTRY) as core, trio.open_nursery() as nursery:
+    core = HoldingClient(request.cluster, request.client, REGISTRY)
+    async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         service = MetadataService(core, request.cluster.n, secrets.randbits)
         nursery.start_soon(_stop_on_signals, nursery.cancel_scope)
         nursery.start_soon(_keep_record, request, core)
@@ -110,7 +113,9 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
             core.yield_to(_fuse_descriptor())
             nursery.start_soon(_try_mountpoint, request, core, announce)
 
-        await fuse_client.mount.serve(service, request.mountpoint, request.contents, options, on_ready, core.give_up)
+        await fuse_client.mount.serve(
+            service, request.mountpoint, request.contents, options, on_ready, core.give_up, core
+        )
         nursery.cancel_scope.cancel()
     return mounted
 

@@ -98,7 +98,14 @@ def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
     return given
 
 
-OPTION_TYPES: Final = {"attr_timeout": float, "entry_timeout": float, "allow_other": bool, "nocto": bool}
+OPTION_TYPES: Final = {
+    "attr_timeout": float,
+    "entry_timeout": float,
+    "allow_other": bool,
+    "nocto": bool,
+    "async": bool,
+    "nodeleg": bool,
+}
 
 
 def typed_options(given: dict[str, str | None]) -> dict[str, float | bool]:
@@ -120,6 +127,8 @@ def typed_options(given: dict[str, str | None]) -> dict[str, float | bool]:
         if not 0 <= seconds <= TIMEOUT_SECONDS_MAX:
             raise LocalError(f"-o {name}={value}: give seconds from 0 to {TIMEOUT_SECONDS_MAX:.0f}")
         typed[name] = seconds
+    if "async" in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
+        raise LocalError("-o async: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
     return typed
 
 

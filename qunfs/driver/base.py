@@ -296,10 +296,11 @@ class Driver(ABC, Generic[M]):
         waiter = self._waiters[ticket] = _Waiter()
         self._after_activity()
         try:
-            if len(self._waiters) == 1 and not self._gathering and len(self._runnable) <= _ALONE_TASKS:
+            is_alone = len(self._waiters) == 1 and not self._gathering and len(self._runnable) <= _ALONE_TASKS
+            if is_alone and waiter.completion is None:
                 self._wait_alone(waiter)
+            self._wake_pump()
             if waiter.completion is None:
-                self._wake_pump()
                 waiter.event, waiter.task = trio.Event(), trio.lowlevel.current_task()
                 await waiter.event.wait()
             else:
@@ -322,6 +323,7 @@ class Driver(ABC, Generic[M]):
         if self._sleeps_until is not None:
             due = self._client.next_tick()
             if due is not None and due < self._sleeps_until:
+                self._sleeps_until = due
                 self._reactor.wake()
 
     async def _pass_by_trio(self) -> None:

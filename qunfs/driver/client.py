@@ -28,13 +28,15 @@ REASONS_SHOWN: Final = 5
 class QuClient(Driver[Client]):
     """The update core over the network; made by :func:`open_client` under trio.  Implements QueryUpdate."""
 
+    _machine: type[Client] = Client
+
     def __init__(
         self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
     ) -> None:
         principal = cluster.client(name)
         identity = Identity(principal.index, os.urandom(SESSION_BYTES))
         uniform = random.SystemRandom().random
-        client = Client(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
+        client = self._machine(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
 
     async def query(self, *calls: Call) -> list[Answer]:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from fuse_client.contents import ContentStore
+from fuse_client.journal import JournalFile
 from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind
 from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.walk import SUPERUSER, attributes_in, replies
@@ -28,13 +29,19 @@ _TOGETHER: Final = 256
 class ContentsCheck:
     """The check of one folder; holds its lock, so that nobody can mount with it meanwhile.
 
-    Raises LocalError when a mount has it.
+    Raises LocalError when a mount has it, or has left updates there that the replicas may lack.
     """
 
     def __init__(self, folder: Path, core: QueryUpdate) -> None:
         self._folder, self._core = folder, core
         self._store = ContentStore(folder)
         self.files = 0
+        try:
+            if JournalFile(folder).backlog().entries:
+                raise LocalError(f"contents folder {folder} holds updates that its last mount has not sent: mount it")
+        except LocalError:
+            self.close()
+            raise
 
     def close(self) -> None:
         """Let mounts have the folder."""

@@ -1,6 +1,6 @@
 """Deterministic Q/U objects: counters, and the directories, attributes and topology that make a namespace."""
 
-from qunfs.objects import attributes, checking, counter, directory, loading, naming, rename, topology, xattr
+from qunfs.objects import attributes, checking, counter, directory, lease, loading, naming, rename, topology, xattr
 from qunfs.objects.registry import REGISTRY
 
 __all__ = [
@@ -9,6 +9,7 @@ __all__ = [
     "checking",
     "counter",
     "directory",
+    "lease",
     "loading",
     "naming",
     "rename",

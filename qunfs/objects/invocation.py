@@ -13,6 +13,7 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, Attributes, unpack_attributes
+from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Context, Credentials, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 
@@ -77,6 +78,7 @@ class Node:
         if self.removed:
             for key, _ in list(self.view.scan(_FIRST_ROW)):
                 self.view.delete(key)
+            self.view.delete(MARK_KEY)
         elif row != self.row:
             self.view.put(ATTRIBUTES_ROW, row)
         return row
@@ -85,7 +87,7 @@ class Node:
 class Invocation:
     """One call of a method.  Raises TypeError for an argument of none of the shapes that the method takes."""
 
-    __slots__ = ("_nodes", "argument", "credentials", "now", "views")
+    __slots__ = ("_nodes", "argument", "credentials", "lease", "now", "views")
 
     def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> None:
         argument: Any = context.argument
@@ -95,6 +97,7 @@ class Invocation:
         self.argument = argument
         self.credentials: Credentials = context.credentials
         self.now: int = context.client_time
+        self.lease: bytes = context.lease
         self._nodes: dict[int, Node] = {}
 
     @property
@@ -138,6 +141,8 @@ class Invocation:
             raise Refusal(nfsstat3.RETRY)
         # whatever the operation says: a wrong one would last
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)
+        if self.lease:
+            view.put(MARK_KEY, self.lease)
         node = self._nodes[obj] = Node(obj, view, None, attributes)
         return node
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from qunfs.protocol.client.history_cache import HistoryCache
+from qunfs.protocol.client.passes import Passes
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase, QuorumRpc
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
@@ -41,9 +42,12 @@ class Queue:
 
 
 class Leave:
-    """Leave all queues."""
+    """Leave the queue of one object; without one, all queues."""
 
-    __slots__ = ()
+    __slots__ = ("obj",)
+
+    def __init__(self, obj: int = 0) -> None:
+        self.obj: Final = obj
 
 
 def ids_and_types(call: Call) -> tuple[tuple[int, ...], tuple[str, ...]]:
@@ -83,6 +87,9 @@ class ClientContext:
 
     efforts: dict[int, int] = field(default_factory=dict)
     """By object, the requests since an operation that needed any was done, or one met another client."""
+    passes: Passes = field(default_factory=Passes)
+    now: Callable[[], float] = float
+    """The monotonic clock."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""

@@ -378,7 +378,7 @@ class Planner:
     ) -> Prepared | None:
         """The request with the least evidence under which it amounts to what it does with all of it."""
         n = self._quorums.n
-        client, session = self._identity.client, self._identity.session
+        client, session = self._identity.client, self._identity.session if operation is None else operation.session
         wanted: Setup | None = None
         if kind is Kind.METHOD:  # nearly always without any
             request = Request(kind, client, session, operation, tuple(views), ())

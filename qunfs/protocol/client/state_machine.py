@@ -3,6 +3,7 @@
 An operation is a generator that yields what it waits for: a phase of requests, a pause, or the queues of some objects.
 Operations of one client on one object queue up in the order they came, so that a client never contends with itself; and
 each takes n of a finite pool of buffers before it starts (Small Byzantine Quorum Systems, FIRST and LAST).
+Updates that wait behind each other with the same home leave as one group.
 """
 
 from collections import defaultdict, deque
@@ -10,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
+from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
@@ -18,15 +20,16 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.server_lives import Renewals
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.disk_space import Shortage
-from qunfs.protocol.model.errors import MalformedMessage, QunfsError
+from qunfs.protocol.model.errors import MalformedMessage, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import LivesReply, Type
-from qunfs.protocol.model.operation import Call, Registry
+from qunfs.protocol.model.operation import Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _LIVES: Final = int(Type.LIVES_REPLY)
+_ADMITTED_KEPT: Final = 4096
 BUFFERS: Final = 4096
 """Request buffers of a client: at n=26, more operations at once than a FUSE mount has."""
 
@@ -34,7 +37,20 @@ BUFFERS: Final = 4096
 class _Work:
     """An operation under way."""
 
-    __slots__ = ("began", "phase", "queued", "run", "ticket", "waits_for_buffers", "waits_for_queue", "wake_at")
+    __slots__ = (
+        "began",
+        "call",
+        "group",
+        "has_asked",
+        "members",
+        "phase",
+        "queued",
+        "run",
+        "ticket",
+        "waits_for_buffers",
+        "waits_for_queue",
+        "wake_at",
+    )
 
     def __init__(self, ticket: int, run: Running, began: float) -> None:
         self.ticket: Final = ticket
@@ -45,6 +61,12 @@ class _Work:
         self.queued: tuple[int, ...] = ()
         self.waits_for_queue = False
         self.waits_for_buffers = True
+        self.call: Call | None = None
+        """Of an update that a caller has asked for."""
+        self.has_asked = False
+        """Whether it has sent anything."""
+        self.members: list[_Work] = []
+        self.group: _Work | None = None
 
 
 class Completion:
@@ -81,6 +103,7 @@ class Client:
         cache = HistoryCache(quorums, self._trust, objects_kept)
         planner = Planner(quorums, cache, identity, self._trust)
         self.wall_ns = 0
+        self._now = 0.0
         self._context = ClientContext(
             identity,
             quorums,
@@ -93,9 +116,9 @@ class Client:
             cache,
             planner,
             Shortage(quorums),
+            now=lambda: self._now,
         )
         self.counters: defaultdict[str, int] = self._context.counters
-        self._now = 0.0
         self._known: set[int] = set()
         """The servers that were connected before."""
         self._renewals = Renewals(quorums)
@@ -106,6 +129,8 @@ class Client:
         self._buffers = buffers
         self._for_buffers: deque[_Work] = deque()
         self._ready: deque[_Work] = deque()
+        self._admitted: set[Credentials] = set()
+        """Those for whom replicas have run an update since they last refused one."""
         self.completions: list[Completion] = []
 
     # ---- the driver's side
@@ -116,7 +141,7 @@ class Client:
 
     def submit_update(self, call: Call, now: float) -> int:
         """Begin an update; the ticket of its completion, whose result is the answer."""
-        return self._submit(update(self._context, call), now)
+        return self._submit(update(self._context, call), now, call)
 
     def submit_question(self, server: int, question: Question, now: float) -> int:
         """Ask one server something; the ticket of the completion, whose result is its reply."""
@@ -135,6 +160,10 @@ class Client:
         if work is not None:
             work.run.close()
             self._end(work)
+            group = work.group
+            if group is not None and not any(member.ticket in self._works for member in group.members):
+                group.run.close()
+                self._end(group)
             self._settle()
 
     def connected(self, server: int, now: float) -> None:
@@ -241,7 +270,7 @@ class Client:
 
     def overdue(self, since: float) -> list[float]:
         """When the operations that were begun before a time and are not complete were begun."""
-        return [work.began for work in self._works.values() if work.began <= since]
+        return [work.began for work in self._works.values() if work.began <= since and not work.members]
 
     # ---- running operations
 
@@ -250,10 +279,14 @@ class Client:
             self._context.cache.forget_all(server)
             self.counters["pardons"] += 1
 
-    def _submit(self, run: Running, now: float) -> int:
-        self._now = now
-        work = _Work(self._next_ticket, run, now)
+    def _new_ticket(self) -> int:
         self._next_ticket += 1
+        return self._next_ticket - 1
+
+    def _submit(self, run: Running, now: float, call: Call | None = None, ticket: int = 0) -> int:
+        self._now = now
+        work = _Work(ticket or self._new_ticket(), run, now)
+        work.call = call
         self._works[work.ticket] = work
         self.counters["operations"] += 1
         if self._trust.returned:
@@ -287,7 +320,7 @@ class Client:
             elif self._ready:
                 work = self._ready.popleft()
                 if work.ticket in self._works:
-                    self._advance(work, None)
+                    self._start_with_followers(work)
             elif self._for_buffers and self._has_buffers():
                 self._begin(self._for_buffers.popleft())
             else:
@@ -310,18 +343,25 @@ class Client:
                     work.waits_for_queue = True
                     return
             elif isinstance(step, Leave):
-                self._leave_queues(work)
+                self._leave_queues(work, step.obj)
             elif isinstance(step, Pause):
                 work.wake_at = self._now + step.seconds
                 return
             else:
-                work.phase = step
+                work.phase, work.has_asked = step, True
                 self.rpc.start(step, self._now)
                 self._by_phase[step] = work
                 return
 
     def _complete(self, work: _Work, completion: Completion) -> None:
-        self.completions.append(completion)
+        if isinstance(completion.error, OperationRefused) or len(self._admitted) > _ADMITTED_KEPT:
+            self._admitted.clear()
+        elif work.call is not None and completion.error is None:
+            self._admitted.add(work.call.credentials)
+        if work.members:
+            self._complete_members(work, completion)
+        else:
+            self.completions.append(completion)
         self._end(work)
 
     def _end(self, work: _Work) -> None:
@@ -334,6 +374,65 @@ class Client:
         else:
             self._buffers += self._quorums.n
         self._leave_queues(work)
+
+    # ---- groups
+
+    def _start_with_followers(self, first: _Work) -> None:
+        """Go on with an operation that has become first in its queues, and with the updates that can go with it."""
+        call = first.call
+        if call is None or len(self._queues[call.home]) == 1:
+            self._advance(first, None)
+            return
+        group = Group()
+        members: list[_Work] = []
+        for work in self._queues[call.home]:
+            if not (self._is_next(work, members) and self._joins(work, call.home, group)):
+                break
+            members.append(work)
+        if len(members) <= 1:
+            self._advance(first, None)
+            return
+        together = _Work(self._new_ticket(), update_together(self._context, group), self._now)
+        together.members, together.queued = members, tuple(group.types)
+        self._works[together.ticket] = together
+        for member in members:
+            for obj in member.queued:
+                self._queues[obj].remove(member)
+            member.queued, member.group = (), together
+        for obj in together.queued:
+            self._queues[obj].insert(0, together)
+        self._begin(together)
+
+    def _is_next(self, work: _Work, members: list[_Work]) -> bool:
+        """Whether an operation waits for none but these."""
+        for obj in work.queued:
+            queue = self._queues[obj]
+            place = queue.index(work)
+            if place and queue[place - 1] not in members:
+                return False
+        return True
+
+    def _joins(self, work: _Work, home: int, group: Group) -> bool:
+        call = work.call
+        if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
+            return False
+        return self._is_admitted(call) and group.add(as_member(call, self.wall_ns), call.fresh)
+
+    def _is_admitted(self, call: Call) -> bool:
+        """Replicas refuse a whole group for one member's credentials, so a user's first update goes alone."""
+        return call.credentials in self._admitted
+
+    def _complete_members(self, group: _Work, completion: Completion) -> None:
+        for place, member in enumerate(group.members):
+            if member.ticket in self._works:
+                result = completion.result[place] if completion.error is None else completion.error
+                if isinstance(result, QunfsError):
+                    self.completions.append(Completion(member.ticket, None, result))
+                else:
+                    self.completions.append(Completion(member.ticket, result, None))
+                self._end(member)
+
+    # ---- queues
 
     def _enter_queues(self, work: _Work, objects: tuple[int, ...]) -> bool:
         """Join the queues of all objects at once, lest two operations wait for each other; whether it is first."""
@@ -352,10 +451,11 @@ class Client:
                 return False
         return True
 
-    def _leave_queues(self, work: _Work) -> None:
+    def _leave_queues(self, work: _Work, only: int = 0) -> None:
         if not work.queued:
             return
-        left, work.queued = work.queued, ()
+        left = [only] if only else list(work.queued)
+        work.queued = tuple([obj for obj in work.queued if obj not in left])
         for obj in left:
             queue = self._queues[obj]
             queue.remove(work)

@@ -4,38 +4,40 @@ from typing import Final
 
 from qunfs.protocol.client.contention import got_on, lost
 from qunfs.protocol.client.context import ClientContext, Pause, Queue, Running, ids_and_types
+from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.client.repair_plan import Prepared
 from qunfs.protocol.client.update_round import Outcome, UpdateRound, send
-from qunfs.protocol.model.errors import LocalError, NoRoom, OperationRefused, WrongClock
+from qunfs.protocol.model.errors import LocalError, NoRoom, OperationRefused, WrongClock, WrongType
 from qunfs.protocol.model.messages import Status
-from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, VOID_ANSWER, Call, Code, Operation
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, VOID_ANSWER, Call, Code, Operation, time_within
 from qunfs.protocol.model.quorum import mask_of, servers_of
 
 CLOCK_TRIES: Final = 3
 _NO_ROOM: Final = "the disks of the replicas are full: free space there"
 _CLOCK_DIGITS: Final = 20
-_AGO_MAX_NS: Final = 60_000_000_000
-"""How far an update may be backdated: replicas refuse times that are far from their own clocks."""
 _QUICK_TRIES: Final = 2
 """Attempts before the first back-off.  The first often fails only because the cached histories are stale."""
 
 
-def update(context: ClientContext, call: Call) -> Running:
+def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
     """The answer of an update.  Raises LocalError, and OperationRefused when more servers refuse it than can be faulty.
 
     Raises NoRoom when it needs space and the disks are full: it has not taken effect then, and never will.
+    ``queued``: the caller is first in the queues of its objects already.
     """
     ids, types = ids_and_types(call)
     if call.home not in ids:
         raise LocalError("the home object of an update must be one of its objects")
-    yield Queue(ids)
-    if _lacks_room(context, call):
+    if not queued:
+        yield Queue(ids)
+    if not call.sequence and _lacks_room(context, call):  # one that the caller has numbered may have been sent before
         raise NoRoom(_NO_ROOM)
     context.counters["updates"] += 1
     context.sequence += 1
-    operation = _stamp(context, call, ids, types, context.sequence)
+    operation = _stamp(context, call, ids, types, call.sequence or context.sequence)
     retries: _Retries | None = None  # most updates need none
+    recalls: Recalls | None = None
     while True:
         fresh = call.fresh if retries is None else frozenset()
         ahead = 0 if retries is None else retries.ahead
@@ -50,6 +52,13 @@ def update(context: ClientContext, call: Call) -> Running:
         if outcome.done:
             if context.losses:
                 got_on(context, ids)
+            if outcome.code is Code.DELEGATED:
+                recalls = recalls or Recalls(context, update, call.credentials)
+                yield from recalls.wait_for(outcome.answer)
+                operation = _operation(
+                    context, call, ids, types, operation.sequence, context.passes.beside(recalls.passes)
+                )
+                continue
             answer = _result(outcome)
             if answer == VOID_ANSWER:
                 raise NoRoom(_NO_ROOM)
@@ -62,7 +71,9 @@ def update(context: ClientContext, call: Call) -> Running:
             operation = _with_new_time(context, call, operation)
         if _lacks_room(context, call):  # replicas may refuse it, and some may have taken it: have that settled
             home = tuple([pair for pair in call.objects if pair[0] == call.home])
-            call = Call(VOID, home, NO_ARGUMENT, call.credentials, call.home)
+            call = Call(
+                VOID, home, NO_ARGUMENT, call.credentials, call.home, session=call.session, sequence=call.sequence
+            )
             ids, types = ids_and_types(call)
             operation = _stamp(context, call, ids, types, operation.sequence)
         pause = retries.failed(phase, ids)
@@ -156,20 +167,34 @@ def _whom_to_ask(context: ClientContext, prepared: Prepared, home: int) -> int:
 
 def _lacks_room(context: ClientContext, call: Call) -> bool:
     """Whether an update needs space while the replicas' disks are full."""
-    if not context.shortage.prevents_growth(context.rpc.here):
-        return False
-    method = context.registry.find(call.method, call.version)
-    return method is not None and method.grows
+    return context.shortage.prevents_growth(context.rpc.here) and context.registry.grows(call)
 
 
 def _stamp(
     context: ClientContext, call: Call, ids: tuple[int, ...], types: tuple[str, ...], sequence: int
 ) -> Operation:
-    now, session = context.wall_ns(), context.identity.session
-    if call.time and now - _AGO_MAX_NS < call.time < now:
-        now = call.time
+    return _operation(context, call, ids, types, sequence, context.passes.shown)
+
+
+def _operation(
+    context: ClientContext, call: Call, ids: tuple[int, ...], types: tuple[str, ...], sequence: int, passes: bytes
+) -> Operation:
+    time = time_within(call.time, context.wall_ns())
+    session = call.session if call.sequence else context.identity.session
     return Operation(
-        ids, types, call.method, call.version, call.argument, call.credentials, now, call.home, session, sequence
+        ids,
+        types,
+        call.method,
+        call.version,
+        call.argument,
+        call.credentials,
+        time,
+        call.home,
+        session,
+        sequence,
+        lease=call.lease,
+        passes=passes,
+        members=call.members,
     )
 
 
@@ -181,7 +206,13 @@ def _with_new_time(context: ClientContext, call: Call, operation: Operation) -> 
 def _result(outcome: Outcome) -> bytes:
     if outcome.code in (Code.OK, Code.FAILED):
         return outcome.answer
-    raise OperationRefused(f"replicas refused the operation: {outcome.code.name.lower().replace('_', ' ')}")
+    raise refusal_of(outcome.code)
+
+
+def refusal_of(code: Code) -> OperationRefused:
+    """The error for a code that comes without an answer."""
+    text = f"replicas refused the operation: {code.name.lower().replace('_', ' ')}"
+    return WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
 
 
 def _ahead(phase: UpdateRound) -> int:

@@ -53,6 +53,10 @@ class NoRoom(OperationRefused):
     """Replicas' disks are full; the operation has not taken effect and will not."""
 
 
+class WrongType(OperationRefused):
+    """An object is of another type than the update says."""
+
+
 class WrongClock(OperationRefused):
     """The client's clock is too far from those of the replicas."""
 

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgpack
 
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
+from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
 
@@ -41,6 +42,8 @@ class Code(IntEnum):
     """The version asked for by name is not held (queries only)."""
     LATER = 6
     """The reply was full before this one's turn came: ask again (queries only)."""
+    DELEGATED = 7
+    """Objects are delegated to the leases in the answer, which have to be recalled (updates only)."""
 
 
 class MethodClass(IntEnum):
@@ -86,14 +89,17 @@ class MethodFailed:
 class Context:
     """What a method may read besides its objects' state."""
 
-    __slots__ = ("argument", "client_time", "credentials", "objects")
+    __slots__ = ("argument", "client_time", "credentials", "lease", "objects")
 
-    def __init__(self, objects: tuple[int, ...], argument: Any, credentials: Credentials, client_time: int) -> None:
+    def __init__(
+        self, objects: tuple[int, ...], argument: Any, credentials: Credentials, client_time: int, lease: bytes = b""
+    ) -> None:
         """``client_time`` is the client's clock in nanoseconds since the epoch; zero in queries."""
         self.objects: Final = objects
         self.argument: Final = argument
         self.credentials: Final = credentials
         self.client_time: Final = client_time
+        self.lease: Final = lease
 
 
 MethodBody = Callable[[Mapping[int, ObjectView], Context], bytes | MethodFailed]
@@ -122,6 +128,14 @@ Sent with the sequence number of another update, it cancels that update unless i
 VOID_ANSWER: Final = b"\xc1void"
 """Invalid msgpack, so it cannot be the answer of any other method."""
 
+GROUP: Final = "group"
+"""An update whose argument is a list of updates, its members.  They run in order, and each may fail by itself."""
+CHAIN: Final = "chain"
+"""The same, but it stops at the first member that fails, and answers only with a digest of the others' answers."""
+MEMBERS_MAX: Final = 32
+AGO_MAX_NS: Final = 60_000_000_000
+"""How far an update may be backdated: replicas refuse times that are far from their own clocks."""
+
 
 def _void(_views: Mapping[int, ObjectView], _context: Context) -> bytes:
     return VOID_ANSWER
@@ -132,7 +146,8 @@ class Registry:
 
     def __init__(self) -> None:
         self._methods: dict[tuple[str, int], Method] = {}
-        self.register(Method(VOID, 1, MethodClass.UPDATE, _void))
+        for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
+            self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
     def register(self, method: Method) -> None:
         """Add a method; a second one of the same name and version is a LocalError."""
@@ -165,6 +180,11 @@ class Registry:
         """The method, or None when replicas of this release do not know it."""
         return self._methods.get((name, version))
 
+    def grows(self, update: "Operation | Call") -> bool:
+        """Whether an update, or one of its members, is refused where disks are full."""
+        method = self.find(update.method, update.version)
+        return (method is not None and method.grows) or any(self.grows(member) for member in update.members)
+
 
 class Operation:
     """One method call on one or several objects (Figure 3, line 102), with what makes it run exactly once.
@@ -179,8 +199,11 @@ class Operation:
         "client_time",
         "credentials",
         "home",
+        "lease",
+        "members",
         "method",
         "objects",
+        "passes",
         "sequence",
         "session",
         "types",
@@ -200,8 +223,14 @@ class Operation:
         session: bytes = NO_SESSION,
         sequence: int = 0,
         received: bytes = b"",
+        lease: bytes = b"",
+        passes: bytes = b"",
+        members: "tuple[Operation, ...]" = (),
     ) -> None:
-        """``received`` are the bytes it was parsed from, when it came over the network."""
+        """``received`` are the bytes it was parsed from, when it came over the network.
+
+        ``lease`` is the caller's own and ``passes`` are for those of others; ``members``: a group's argument, parsed.
+        """
         self.objects: Final = objects
         self.types: Final = types
         self.method: Final = method
@@ -213,13 +242,19 @@ class Operation:
         self.session: Final = session
         self.sequence: Final = sequence
         self._wire = received
+        self.lease: Final = lease
+        self.passes: Final = passes
+        self.members: Final = members
 
     @property
     def wire(self) -> bytes:
         """The bytes that go over the network and into the timestamp of an update."""
         if not self._wire:
             uid, gid, groups = self.credentials
-            header = pack((self.types, self.method, self.version, uid, gid, groups))
+            if self.lease or self.passes:
+                header = pack((self.types, self.method, self.version, uid, gid, groups, self.lease, self.passes))
+            else:
+                header = pack((self.types, self.method, self.version, uid, gid, groups))
             count = len(self.objects)
             fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), count)
             self._wire = b"".join((fixed, header, _IDS[count].pack(*self.objects), self.argument))
@@ -235,9 +270,14 @@ class Operation:
 class _CallHeader:
     """What many operations have in common: what is called on which types, and for whom."""
 
-    __slots__ = ("credentials", "method", "types", "version")
+    __slots__ = ("credentials", "has_members", "lease", "method", "passes", "types", "version")
 
-    def __init__(self, types: tuple[str, ...], method: str, version: int, credentials: Credentials) -> None:
+    def __init__(
+        self, types: tuple[str, ...], method: str, version: int, credentials: Credentials, lease: bytes, passes: bytes
+    ) -> None:
+        self.has_members: Final = method in (GROUP, CHAIN)
+        self.lease: Final = lease
+        self.passes: Final = passes
         self.types: Final = types
         self.method: Final = method
         self.version: Final = version
@@ -249,6 +289,7 @@ _FIXED: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
 in msgpack, the objects' ids and the argument."""
 _FIXED_BYTES: Final = _FIXED.size
 _SHAPE: Final = (tuple, str, int, int, int, tuple)
+_SHAPE_WITH_LEASES: Final = (tuple, str, int, int, int, tuple, bytes, bytes)
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _ARGUMENT_MAX: Final = DEFAULT_LIMITS.argument_bytes_max
 _GROUPS_MAX: Final = DEFAULT_LIMITS.groups_max
@@ -272,6 +313,10 @@ def parse_operation_untrusted(data: bytes) -> Operation:
 
     The bytes as sent are what gets hashed: another encoding of the same fields is another operation.
     """
+    return _operation_untrusted(data, None)
+
+
+def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     client_time: int
     home: int
     session: bytes
@@ -304,6 +349,10 @@ def parse_operation_untrusted(data: bytes) -> Operation:
     )
     if not sound:
         raise MalformedMessage("operation out of bounds")
+    if group_time is not None:
+        if header.has_members:
+            raise MalformedMessage("a group in a group")
+        client_time = time_within(client_time, group_time)
     return Operation(
         objects,
         header.types,
@@ -316,7 +365,28 @@ def parse_operation_untrusted(data: bytes) -> Operation:
         session,
         sequence,
         data,
+        header.lease,
+        header.passes,
+        _members_untrusted(argument, objects, client_time) if header.has_members else (),
     )
+
+
+def time_within(time: int, now: int) -> int:
+    """When an update has happened: at the time that it gives if that was a short while ago, or else now."""
+    return time if time and now - AGO_MAX_NS < time < now else now
+
+
+def _members_untrusted(argument: bytes, objects: tuple[int, ...], group_time: int) -> tuple[Operation, ...]:
+    try:
+        wires = _unpack(argument, use_list=False, max_array_len=MEMBERS_MAX)
+    except Exception as error:  # as for a header
+        raise MalformedMessage("group's members are not msgpack, or too many") from error
+    if type(wires) is not tuple or set(map(type, wires)) != {bytes}:
+        raise MalformedMessage("group's members of a wrong shape")
+    members = tuple([_operation_untrusted(wire, group_time) for wire in wires])
+    if {obj for member in members for obj in member.objects} != set(objects):
+        raise MalformedMessage("group on other objects than its members")
+    return members
 
 
 def _header_untrusted(packed: bytes) -> _CallHeader:
@@ -324,11 +394,12 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
         fields = _unpack(packed, use_list=False)
     except Exception as error:  # msgpack raises half a dozen unrelated types on bad input
         raise MalformedMessage("operation's calling is not msgpack") from error
-    if type(fields) is not tuple or tuple(map(type, fields)) != _SHAPE:
+    if type(fields) is not tuple or tuple(map(type, fields)) not in (_SHAPE, _SHAPE_WITH_LEASES):
         raise MalformedMessage("operation's calling of a wrong shape")
     types: tuple[Any, ...]
     groups: tuple[Any, ...]
-    types, name, version, uid, gid, groups = fields
+    types, name, version, uid, gid, groups = fields[: len(_SHAPE)]
+    lease, passes = fields[len(_SHAPE) :] or (b"", b"")
     sound = (
         len(types) <= _OBJECTS_MAX
         and all(type(kind) is str and len(kind) <= _TYPE_NAME_MAX for kind in types)
@@ -337,10 +408,13 @@ def _header_untrusted(packed: bytes) -> _CallHeader:
         and 0 <= uid < _ID_END
         and 0 <= gid < _ID_END
         and (not groups or _sound_groups(groups))
+        and len(lease) in (0, LEASE_BYTES)
+        and len(passes) % LEASE_BYTES == 0
+        and len(passes) <= PASSES_MAX * LEASE_BYTES
     )
     if not sound:
         raise MalformedMessage("operation's calling out of bounds")
-    header = _CallHeader(types, name, version, Credentials(uid, gid, groups))
+    header = _CallHeader(types, name, version, Credentials(uid, gid, groups), lease, passes)
     if len(packed) <= _SHORT_HEADER_BYTES:
         if len(_headers) >= _HEADERS_KEPT:
             _headers.clear()
@@ -371,6 +445,31 @@ class Call:
     version: int = 1
     time: int = 0
     """For updates: when it has happened, in ns of the wall clock; 0, or long ago: now."""
+    lease: bytes = b""
+    """For updates: the caller's lease.  New objects are delegated to it, and the answer comes with a report."""
+    members: tuple[Operation, ...] = ()
+    """For groups: what the argument holds."""
+    session: bytes = NO_SESSION
+    sequence: int = 0
+    """Both for an update that must run once although several processes may send it; 0: the client numbers it."""
+
+    def under(self, lease: bytes) -> "Call":
+        """The same update by the holder of a lease."""
+        if not lease:
+            return self
+        return Call(
+            self.method,
+            self.objects,
+            self.argument,
+            self.credentials,
+            self.home,
+            self.fresh,
+            self.everyone,
+            self.large,
+            self.version,
+            self.time,
+            lease,
+        )
 
 
 class Answer(NamedTuple):
@@ -378,7 +477,7 @@ class Answer(NamedTuple):
 
     value: bytes
     followed: bytes | None = None
-    """The answer of the method that the registered ``follow`` named, or None when it named none."""
+    """The answer of the method that the registered ``follow`` named, or None when it is not at hand."""
 
 
 class QueryUpdate(Protocol):

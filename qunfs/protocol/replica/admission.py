@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
+from qunfs.protocol.model.lease import belongs_to
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.operation import Operation
 
@@ -49,7 +50,26 @@ def refusal(rights: Rights | None, operation: Operation) -> str | None:
         return "this client is not in the cluster file"
     if not rights.read_write:
         return "this client may only read"
-    return credentials_refusal(rights, operation)
+    return credentials_refusal(rights, operation) or _members_refusal(rights, operation)
+
+
+def _members_refusal(rights: Rights, operation: Operation) -> str | None:
+    for member in operation.members:
+        text = credentials_refusal(rights, member)
+        if text is not None:
+            return text
+    return None
+
+
+def lease_refusal(client: int, operation: Operation) -> str | None:
+    """Why a client may not use the leases in an update, or None when it may."""
+    if operation.lease and not belongs_to(operation.lease, client):
+        return "the lease is another client's"
+    for member in operation.members:
+        text = lease_refusal(client, member)
+        if text is not None:
+            return text
+    return None
 
 
 def credentials_refusal(rights: Rights, operation: Operation) -> str | None:

@@ -7,6 +7,7 @@ also fixes its type.  All of it is object state: versioned, synced and copied li
 
 import struct
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import Final
 
 import msgpack
@@ -14,16 +15,21 @@ import msgpack
 from qunfs.protocol.model.errors import StorageError, VersionMissing
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import (
+    CHAIN,
     NO_ARGUMENT,
     SESSION_BYTES,
     TYPE_KEY,
     Code,
     Context,
     Method,
+    MethodClass,
     MethodFailed,
     ObjectView,
     Operation,
+    Registry,
 )
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica.marks import Earlier, in_the_way, note_disturbance, with_report
 from qunfs.protocol.store.interface import Overlay
 
 _DUPLICATES: Final = b"\x00d"
@@ -52,6 +58,11 @@ class Execution:
 _OK: Final = Code.OK
 _FAILED: Final = Code.FAILED
 _WRONG_TYPE: Final = Execution(Code.WRONG_TYPE, b"", effective=False)
+_BAD_ARGUMENT: Final = Execution(Code.BAD_ARGUMENT, b"", effective=False)
+_NOTHING_EARLIER: Final[Earlier] = {}
+_DIGEST_BYTES: Final = 16
+_GROUP_ANSWER_MAX: Final = 64 * 1024
+"""Members are refused once the answers, which replicas store, are this long; those of a correct client stay below."""
 _ANSWER_MAX: Final = DEFAULT_LIMITS.answer_bytes_max
 _unpack: Final = msgpack.unpackb
 
@@ -64,11 +75,18 @@ def run_query(method: Method, operation: Operation, views: dict[int, Overlay]) -
 
 
 def run_update(
-    method: Method, operation: Operation, client: int, time: int, views: dict[int, Overlay], limits: Limits
+    method: Method,
+    operation: Operation,
+    client: int,
+    time: int,
+    views: dict[int, Overlay],
+    limits: Limits,
+    registry: Registry | None = None,
 ) -> Execution:
     """Run an update on overlays of its conditioned-on versions; when effective, their changes are the new versions.
 
     ``time`` is the logical time of the version to be made: it orders the sessions in the duplicate cache.
+    ``registry`` has the methods of a group's members.
     """
     home = views[operation.home]
     key = _session_key(client, operation.session)
@@ -77,19 +95,96 @@ def run_update(
         remembered = _remembered(entry, operation.sequence)
         if remembered is not None:
             return remembered
-    untyped = _untyped(operation, views)
-    if untyped is None:
-        return _WRONG_TYPE
-    execution = _invoke(method, operation, views)
+    leases = in_the_way(operation, views)
+    if leases:
+        return Execution(Code.DELEGATED, leases, effective=False)
+    if not operation.members:
+        execution = _run_marked(method, operation, views, _NOTHING_EARLIER, True)
+    elif operation.method == CHAIN:
+        execution = _run_chain(registry, operation.members, views)
+    else:
+        execution = _run_group(registry, operation.members, views)
     if execution.code is not _OK:
         return execution
-    for view, kind in untyped:
-        if view.get(TYPE_KEY) is None:  # the method itself may have settled it
-            view.put(TYPE_KEY, kind)
+    if len(execution.answer) > _ANSWER_MAX:
+        return _BAD_ARGUMENT
     if entry is None:
         _make_room(home, key[: -len(operation.session)], limits.sessions_per_client)
     home.put(key, _ENTRY.pack(operation.sequence, time) + execution.answer)
     return execution
+
+
+def run_method(method: Method, operation: Operation, views: dict[int, Overlay]) -> Execution:
+    """Run the method of an update, and fix the types of its objects."""
+    untyped = _untyped(operation, views)
+    if untyped is None:
+        return _WRONG_TYPE
+    execution = _invoke(method, operation, views)
+    if execution.code is _OK:
+        for view, kind in untyped:
+            if view.get(TYPE_KEY) is None:  # the method itself may have settled it
+                view.put(TYPE_KEY, kind)
+    return execution
+
+
+def _run_marked(
+    method: Method, operation: Operation, views: dict[int, Overlay], earlier: Earlier, reports: bool
+) -> Execution:
+    execution = run_method(method, operation, views)
+    if execution.code is not _OK:
+        return execution
+    note_disturbance(operation.lease, views, earlier)
+    if reports and operation.lease:
+        return Execution(_OK, with_report(execution.answer, operation.lease, views, earlier), True)
+    return execution
+
+
+def _run_group(registry: Registry | None, members: tuple[Operation, ...], views: dict[int, Overlay]) -> Execution:
+    """The answer is each member's code and answer.  It has an effect if one of them has."""
+    results: list[tuple[int, bytes]] = []
+    effective, size = False, 0
+    for member in members:
+        run = _run_member(registry, member, views, True) if size < _GROUP_ANSWER_MAX else _BAD_ARGUMENT
+        results.append((int(run.code), run.answer))
+        effective, size = effective or run.effective, size + len(run.answer)
+    return Execution(_OK if effective else _FAILED, pack(results), effective)
+
+
+def _run_chain(registry: Registry | None, members: tuple[Operation, ...], views: dict[int, Overlay]) -> Execution:
+    """The answer is how many members took effect, the digest of their answers, and the refusal of the next."""
+    answers: list[bytes] = []
+    refusal = b""
+    for member in members:
+        run = _run_member(registry, member, views, False)
+        if not run.effective:
+            refusal = run.answer
+            break
+        answers.append(run.answer)
+    return Execution(_OK if answers else _FAILED, pack((len(answers), digest_of(answers), refusal)), bool(answers))
+
+
+def digest_of(answers: list[bytes]) -> bytes:
+    """What a chain tells of its members' answers."""
+    return blake2b(pack(answers), digest_size=_DIGEST_BYTES).digest()
+
+
+def _run_member(registry: Registry | None, member: Operation, views: dict[int, Overlay], reports: bool) -> Execution:
+    method = None if registry is None else registry.find(member.method, member.version)
+    if method is None or method.kind is not MethodClass.UPDATE:
+        return _BAD_ARGUMENT
+    own = {obj: views[obj] for obj in member.objects}
+    earlier = {obj: view.writes.copy() for obj, view in own.items()}
+    execution = _run_marked(method, member, own, earlier, reports)
+    if not execution.effective:
+        _undo(own, earlier)
+    return execution
+
+
+def _undo(views: dict[int, Overlay], earlier: Earlier) -> None:
+    """A member that fails leaves nothing of what it had written."""
+    for obj, view in views.items():
+        view.writes.clear()
+        view.writes.update(earlier[obj])
 
 
 def _session_key(client: int, session: bytes) -> bytes:
@@ -124,17 +219,17 @@ def _invoke(method: Method, operation: Operation, views: Mapping[int, ObjectView
     try:
         packed = operation.argument
         argument = None if packed == NO_ARGUMENT else _unpack(packed, use_list=False)
-        context = Context(operation.objects, argument, operation.credentials, operation.client_time)
+        context = Context(operation.objects, argument, operation.credentials, operation.client_time, operation.lease)
         answer = method.body(views, context)
         if isinstance(answer, MethodFailed):
             return Execution(_FAILED, answer.answer, False)
         if len(answer) > _ANSWER_MAX:
-            return Execution(Code.BAD_ARGUMENT, b"", effective=False)
+            return _BAD_ARGUMENT
         return Execution(_OK, answer, True)
     except (StorageError, VersionMissing, MemoryError):
         raise
     except Exception:  # a malformed argument can surface as anything; the outcome is the same at every replica
-        return Execution(Code.BAD_ARGUMENT, b"", effective=False)
+        return _BAD_ARGUMENT
 
 
 def _make_room(home: Overlay, prefix: bytes, sessions: int) -> None:

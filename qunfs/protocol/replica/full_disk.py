@@ -24,8 +24,7 @@ class DiskRationing:
     def allows(self, request: Request, store: StoreView, registry: Registry, now: float) -> bool:
         """Whether a request may use some of the space that is left."""
         operation = request.operation
-        method = None if operation is None else registry.find(operation.method, operation.version)
-        if method is not None and method.grows:
+        if operation is not None and registry.grows(operation):
             return False
         may_be_new = operation is None or operation.method == VOID
         if not may_be_new and not all(self._exists(store, view) for view in request.views):

@@ -69,6 +69,7 @@ from qunfs.protocol.replica.admission import (
     Rights,
     can_be_remembered,
     in_time,
+    lease_refusal,
     may_list,
     refusal,
 )
@@ -395,7 +396,7 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if request.operation is None:
             return self._throttled(rights, origin.principal, [view.obj for view in request.views], now)
-        text = refusal(rights, request.operation)
+        text = refusal(rights, request.operation) or lease_refusal(origin.principal, request.operation)
         if text is not None:
             return UpdateReply(Status.REFUSED, answer=text.encode())
         if not can_be_remembered(request.operation):
@@ -462,7 +463,7 @@ class Replica:
             views = {obj: self.store.open(obj, candidate.lt_co[at]) for at, obj in enumerate(candidate.objects)}
         except VersionMissing:
             return self._park_for_versions(request, candidate, origin, payload, now)
-        run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits)
+        run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))

@@ -1,0 +1,135 @@
+"""``FOLDER/journal``: the updates that a mount has acknowledged and the replicas may not have yet.
+
+::
+
+    qunfs mount journal 1 BOOT      a line: the format, and the machine's boot id or the word "sealed"
+    length, CRC-32, record ...      see qunfs/delegation/backlog.py
+
+A running mount never syncs it.  After a power cut it could hold updates that were done long ago, and sending them again
+would undo later ones.  So it counts only until the machine restarts, unless an ending mount has synced and sealed it.
+"""
+
+import contextlib
+import logging
+import os
+import struct
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs.delegation.backlog import Backlog
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
+
+NAME: Final = "journal"
+_KIND: Final = b"qunfs mount journal "
+_FORMAT: Final = _KIND + b"1 "
+_SEALED: Final = b"sealed"
+_HEAD: Final = struct.Struct(">II")
+_NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
+
+
+def _boot() -> bytes:
+    return Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
+
+
+class JournalFile:
+    """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is gathered."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / NAME
+        self._fd: int | None = None
+        self._is_sealed = False
+
+    def backlog(self) -> Backlog:
+        """What an earlier mount has left.  Raises LocalError."""
+        try:
+            line, _, data = self._path.read_bytes().partition(b"\n")
+        except FileNotFoundError:
+            return Backlog(self)
+        except OSError as error:
+            raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
+        if line.startswith(_KIND) and not line.startswith(_FORMAT):
+            raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
+        self._is_sealed = line == _FORMAT + _SEALED
+        if not self._is_sealed and line != _FORMAT + _boot():
+            log.warning("%s is from before the machine restarted: the last changes before that may be lost", self._path)
+            return Backlog(self)
+        return Backlog(self, self._records(data))
+
+    def _records(self, data: bytes) -> list[bytes]:
+        """All but a last one that was cut short, which nobody has relied on."""
+        records, at = [], 0
+        while at + _HEAD.size <= len(data):
+            length, checksum = _HEAD.unpack_from(data, at)
+            at += _HEAD.size + length
+            if at > len(data):
+                break
+            records.append(data[at - length : at])
+            if not length or zlib.crc32(records[-1]) != checksum:
+                raise LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
+        return records
+
+    def append(self, record: bytes) -> bool:
+        """Add a record; after a failure the journal must be rewritten."""
+        data = _framed(record)
+        try:
+            return self._fd is not None and os.write(self._fd, data) == len(data)
+        except OSError:
+            return False
+
+    def rewrite(self, records: Sequence[bytes], seal: bool = False) -> bool:
+        """Replace all records in one step."""
+        try:
+            fd = None
+            if records:
+                fd = self._replace(_FORMAT + (_SEALED if seal else _boot()) + b"\n", records, seal)
+            elif self._path.exists():
+                self._path.unlink()
+            if self._fd is not None:
+                os.close(self._fd)
+            self._fd = fd
+            if seal or self._is_sealed:  # a sealed journal must not come back after a power cut
+                self._sync_folder()
+            self._is_sealed = seal
+        except OSError as error:
+            log.warning("%s cannot be written: %s", self._path, error.strerror)
+            return False
+        return True
+
+    def _replace(self, line: bytes, records: Sequence[bytes], sync: bool) -> int:
+        new = self._path.with_suffix(".new")
+        fd = os.open(new, _NEW, 0o600)
+        try:
+            data = line + b"".join(map(_framed, records))
+            while data:
+                data = data[os.write(fd, data) :]
+            if sync:
+                os.fsync(fd)
+            new.replace(self._path)
+        except OSError:
+            os.close(fd)
+            with contextlib.suppress(OSError):
+                new.unlink()
+            raise
+        return fd
+
+    def _sync_folder(self) -> None:
+        fd = os.open(self._path.parent, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            os.fsync(fd)
+        finally:
+            os.close(fd)
+
+    def close(self, records: Sequence[bytes]) -> None:
+        """Leave these records for the next mount, durably."""
+        self.rewrite(records, seal=bool(records))
+        if self._fd is not None:
+            os.close(self._fd)
+            self._fd = None
+
+
+def _framed(record: bytes) -> bytes:
+    return _HEAD.pack(len(record), zlib.crc32(record)) + record

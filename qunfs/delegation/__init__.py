@@ -1,0 +1,1 @@
+"""A client that holds delegations: it answers from its own copies, and can gather updates.  Start at ``holder``."""

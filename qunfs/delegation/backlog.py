@@ -1,0 +1,151 @@
+"""Updates that are acknowledged and not yet at the replicas, and the journal from which the next mount sends them.
+
+They leave in order, one CHAIN at a time.  Each chain is noted with its session and sequence number before it is sent.
+So whoever finds the journal sends the same chain again, and it still takes effect once.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+import msgpack
+
+from qunfs.protocol.client.group import Group
+from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
+
+_UPDATE: Final = 0
+_SENDING: Final = 1
+_DONE: Final = 2
+_JOURNAL_BYTES: Final = 1024 * 1024
+"""After so many new bytes the journal is written anew, without what is done."""
+
+
+class Journal(Protocol):
+    """Records that survive the process.  Both methods do all or nothing, and say which."""
+
+    def append(self, record: bytes) -> bool:
+        """Add a record."""
+
+    def rewrite(self, records: Sequence[bytes]) -> bool:
+        """Have these records instead of all."""
+
+
+class Entry:
+    """A gathered update; ``answer`` is what its caller was told, if that is known."""
+
+    __slots__ = ("answer", "fresh", "member", "since")
+
+    def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float) -> None:
+        self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
+
+
+class Backlog:
+    """The entries in order.  They are numbered from 1: ``done`` of them have left, and ``added`` have come."""
+
+    def __init__(self, journal: Journal | None = None, records: Sequence[bytes] = ()) -> None:
+        """``records``: what the journal held when it was opened."""
+        self._journal = journal
+        self.entries: Final[deque[Entry]] = deque()
+        self.added = self.done = 0
+        self.last_of: Final[dict[int, int]] = {}
+        """By object the number of its last entry, while that is here."""
+        self._sending: tuple[bytes, int, int] | None = None
+        """Session, sequence number and length of the chain that may have taken effect."""
+        self._sequence = 0
+        self._written = 0
+        self._is_outdated = True
+        """Whether the journal has to be written anew before it takes another record."""
+        for record in records:
+            self._replay(record)
+
+    def _replay(self, record: bytes) -> None:
+        fields = msgpack.unpackb(record)
+        if fields[0] == _UPDATE:
+            self._enter(Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0))
+        elif fields[0] == _SENDING:
+            self._sending = (fields[1], fields[2], fields[3])
+        else:
+            self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
+
+    def add(self, entry: Entry) -> bool:
+        """Take an update, unless the journal cannot keep it."""
+        if not self._record(_record_of(entry)):
+            return False
+        self._enter(entry)
+        return True
+
+    def _enter(self, entry: Entry) -> None:
+        self.entries.append(entry)
+        self.added += 1
+        for obj in entry.member.objects:
+            self.last_of[obj] = self.added
+
+    def chain(self, session: bytes, n: int) -> Call | None:
+        """What to send next to n servers; None while the journal can neither note that nor be emptied."""
+        if self._sending is not None:
+            return self._same_chain(*self._sending)
+        group, first = Group(), self.entries[0].member
+        for entry in self.entries:
+            if not (_travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh)):
+                break
+        self._sequence += 1
+        sending = (session, self._sequence, len(group.members))
+        if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
+            return None
+        self._sending = sending
+        return group.call(CHAIN, session, self._sequence)
+
+    def _same_chain(self, session: bytes, sequence: int, length: int) -> Call:
+        group = Group()
+        for place in range(length):
+            group.add(self.entries[place].member, self.entries[place].fresh)
+        return group.call(CHAIN, session, sequence)
+
+    def _do_without_journal(self) -> bool:
+        """On a full disk an empty journal is better than one from which updates would run twice."""
+        return self._journal is not None and self._journal.rewrite([])
+
+    def finish(self, count: int, instead: Operation | None = None) -> None:
+        """The chain is over: so many entries leave, and the next one may be replaced."""
+        self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
+        self._leave(count, instead)
+
+    def _leave(self, count: int, instead: Operation | None) -> None:
+        self._sending = None
+        for _ in range(count):
+            self.done += 1
+            for obj in self.entries.popleft().member.objects:
+                if self.last_of[obj] == self.done:
+                    del self.last_of[obj]
+        if instead is not None:
+            self.entries[0].member = instead
+
+    def close(self) -> list[bytes]:
+        """Leave the journal alone from now on; what it must hold."""
+        self._journal = None
+        return self.records()
+
+    def records(self) -> list[bytes]:
+        """The least that a journal must hold."""
+        records = [_record_of(entry) for entry in self.entries]
+        return records if self._sending is None else [*records, pack((_SENDING, *self._sending))]
+
+    def _record(self, record: bytes) -> bool:
+        if self._journal is None:
+            return False
+        if self._is_outdated or self._written > _JOURNAL_BYTES:
+            self._written, self._is_outdated = 0, not self._journal.rewrite([*self.records(), record])
+        else:
+            self._written += len(record)
+            self._is_outdated = not self._journal.append(record)
+        return not self._is_outdated
+
+
+def _record_of(entry: Entry) -> bytes:
+    return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
+
+
+def _travel_together(first: Operation, other: Operation, n: int) -> bool:
+    """Replicas refuse a whole chain for one user, and would have to fetch objects of another preferred quorum."""
+    return first.credentials == other.credentials and first.home % n == other.home % n

@@ -1,0 +1,53 @@
+"""Gathered updates that replicas refuse, because others went ahead while the holder was away."""
+
+from typing import Final
+
+import msgpack
+
+from qunfs.objects.codes import NAME_MAX, nfsstat3
+from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.packing import pack
+
+_NAME_AND_OBJECT: Final = {
+    "dir.create": (1, 2),
+    "dir.mkdir": (1, 2),
+    "dir.symlink": (1, 2),
+    "dir.mknod": (1, 2),
+    "dir.link": (2, 0),
+}
+"""The methods that give a new name, and where their argument has that name and its object."""
+
+
+def status_of(refusal: bytes) -> nfsstat3:
+    """What a refusal says; an empty one is of an argument that made no sense."""
+    return nfsstat3(msgpack.unpackb(refusal)[0]) if refusal else nfsstat3.NFS3ERR_INVAL
+
+
+def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
+    """The update to make instead if its name is taken by now, so that both files are kept."""
+    places = _NAME_AND_OBJECT.get(member.method)
+    if places is None or status_of(refusal) is not nfsstat3.NFS3ERR_EXIST:
+        return None
+    argument = msgpack.unpackb(member.argument)
+    name, suffix = argument[places[0]], f".conflict-{argument[places[1]]:x}".encode()
+    if name.endswith(suffix):
+        return None
+    argument[places[0]] = name[: NAME_MAX - len(suffix)] + suffix
+    return Operation(
+        member.objects,
+        member.types,
+        member.method,
+        member.version,
+        pack(argument),
+        member.credentials,
+        member.client_time,
+        member.home,
+        lease=member.lease,
+    )
+
+
+def describe(member: Operation) -> str:
+    """An update in words, for the log."""
+    argument = msgpack.unpackb(member.argument)
+    names = [repr(field)[1:] for field in argument if type(field) is bytes] if member.method.startswith("dir.") else []
+    return " ".join([member.method, *names, f"on object {member.home:x}"])

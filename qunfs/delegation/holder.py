@@ -1,0 +1,398 @@
+"""The client of a mount: which operations it answers itself, and which go to the replicas (docs/delegations.md).
+
+A query is answered from the copies while the lease is valid.  An update is either *gathered* (run on the copies,
+journalled, acknowledged and sent later) or sent at once; then the replicas' report brings the copies up to date.
+Whatever goes to the replicas waits for the gathered updates that it could overtake.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Final
+
+from qunfs.delegation.backlog import Backlog, Entry
+from qunfs.delegation.copies import split_report
+from qunfs.delegation.sender import Sender
+from qunfs.delegation.tenure import Tenure
+from qunfs.protocol.client.context import ids_and_types
+from qunfs.protocol.client.group import BYTES_MAX, as_member
+from qunfs.protocol.client.history_cache import OBJECTS_KEPT
+from qunfs.protocol.client.query import fetch
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.state_machine import BUFFERS, Client, Completion, Output
+from qunfs.protocol.client.update import update
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.lease import TAKE
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Operation, Registry
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica.execution import Execution, run_method, run_query
+
+BACKLOG_MAX: Final = 256
+"""Gathered updates.  They must reach the replicas well within a lease's time after a recall."""
+TAKE_AFTER: Final = 8
+"""Updates of an existing object after which the mount asks for it; again after twice as many, and so on."""
+_COUNTED_MAX: Final = 4096
+
+
+class Mode(Enum):
+    """What a mount makes of delegations."""
+
+    NONE = "none"
+    WRITE_THROUGH = "write through"
+    ASYNC = "async"
+
+
+class _Request:
+    """Queries, or an update, for the replicas; without calls it only waits for the backlog."""
+
+    __slots__ = ("after", "began", "calls", "expected", "is_update", "may_follow", "ticket")
+
+    def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
+        self.ticket, self.calls, self.is_update, self.began = ticket, calls, is_update, began
+        self.after = after
+        """The entry of the backlog that must be done first."""
+        self.may_follow = True
+        self.expected: list[tuple[int, Execution]] = []
+        """For queries of copies that are no longer trusted: the place of the call, and what the copy says."""
+
+
+class Holder(Client):
+    """A client that works like any other until :meth:`delegate` is called."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        quorums: QuorumSystem,
+        registry: Registry,
+        uniform: Callable[[], float],
+        limits: Limits = DEFAULT_LIMITS,
+        buffers: int = BUFFERS,
+        objects_kept: int = OBJECTS_KEPT,
+    ) -> None:
+        super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
+        self._mode = Mode.NONE
+        self.tenure = Tenure(self._context, b"")
+        self.backlog = Backlog()
+        self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
+        self.deferred: Final[list[int]] = []
+        """Objects whose own updates are gathered even in WRITE_THROUGH mode."""
+        self._held_back: list[_Request] = []
+        self._sent: dict[int, _Request] = {}
+        self._busy: dict[int, int] = {}
+        """By object, the updates among these requests: its copy may be behind the replicas."""
+        self._own: dict[int, Callable[[Completion], None]] = {}
+        """By ticket, what follows an operation that no caller has asked for."""
+        self._holding = self._returning = 0
+        """The tickets of keeping a lease and of giving it back."""
+        self._updates_of: dict[int, int] = {}
+        self._afterwards: deque[tuple[int, int, Callable[[], None]]] = deque()
+        self._answered: list[Completion] = []
+
+    def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, tell: Callable[[str], None]) -> None:
+        """Begin, once.  ``tag`` is the same at each start of a mount, and ``session``, for chains, is never."""
+        self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
+        self.sender = Sender(backlog, session, self._quorums.n, tell)
+
+    # ---- the driver's side
+
+    def submit_query(self, calls: Sequence[Call], now: float) -> int:
+        self._now = now
+        answers = self._from_copies(calls)
+        if answers is not None:
+            self.counters["queries answered here"] += len(answers)
+            return self._answer(answers)
+        request = _Request(self._new_ticket(), list(calls), False, self._last_entry_on(calls), now)
+        request.may_follow = not self.backlog.entries
+        return self._forward(request)
+
+    def submit_update(self, call: Call, now: float) -> int:
+        self._now = now
+        call = call.under(self.tenure.lease)
+        answer = self._gather(call) if self._may_gather(call) else None
+        return self._write_through(call) if answer is None else self._answer(answer)
+
+    def submit_flush(self, now: float) -> int:
+        """The ticket of a completion that comes when all that has been gathered is at the replicas."""
+        self._now = now
+        return self._forward(_Request(self._new_ticket(), [], False, self.backlog.added, now))
+
+    def resign(self, now: float) -> None:
+        """Send what is gathered, give the lease back, and take no other."""
+        self._mode = Mode.NONE
+        self.tenure.end()
+        if self._holding:
+            del self._own[self._holding]
+            super().cancel(self._holding, now)
+            self._holding = 0
+
+    def afterwards(self, obj: int, action: Callable[[], None]) -> None:
+        """Do something once the replicas have all updates of an object, and never if they have refused one."""
+        if obj in self.backlog.last_of:
+            self._afterwards.append((self.backlog.added, obj, action))
+        elif obj not in self.sender.spared:
+            action()
+
+    def cancel(self, ticket: int, now: float) -> None:
+        request = self._sent.pop(ticket, None)
+        for waiting in self._held_back:
+            if waiting.ticket == ticket:
+                request = waiting
+                self._held_back.remove(waiting)
+                break
+        if request is not None and request.is_update:
+            self._count_busy(request.calls[0], -1)
+            self._drop_copies(request.calls[0])
+        super().cancel(ticket, now)
+
+    def take_output(self) -> Output:
+        self._go_on()
+        while self.completions:
+            completions, self.completions = self.completions, []
+            for completion in completions:
+                self._completed(completion)
+            self._go_on()
+        self.completions, self._answered = self._answered, []
+        return super().take_output()
+
+    def next_tick(self) -> float | None:
+        soonest, due = super().next_tick(), self._chain_due()
+        return soonest if due is None or (soonest is not None and soonest < due) else due
+
+    def overdue(self, since: float) -> list[float]:
+        began = super().overdue(since)
+        holding = self._works.get(self._holding)
+        if holding is not None and holding.began <= since:
+            began.remove(holding.began)
+        return began + [request.began for request in self._held_back if request.began <= since]
+
+    # ---- answering here
+
+    def _answer(self, result: object) -> int:
+        self.tenure.used = self._now
+        ticket = self._new_ticket()
+        self._answered.append(Completion(ticket, result, None))
+        return ticket
+
+    def _knows(self, call: Call) -> bool:
+        """Whether the copies can stand in for the replicas."""
+        if not self.tenure.is_valid(self._now, self.wall_ns) or not self._is_admitted(call):
+            return False
+        for obj, _ in call.objects:
+            if self._is_busy(obj) or not (obj in call.fresh or self.tenure.copies.is_trusted(obj, self._now)):
+                return False
+        return True
+
+    def _is_busy(self, obj: int) -> bool:
+        return obj in self._busy
+
+    def _from_copies(self, calls: Sequence[Call]) -> list[Answer] | None:
+        """Answers without ``followed``, for which the caller asks again; None unless all are known."""
+        answers: list[Answer] = []
+        for call in calls:
+            run = self._query_copy(call) if self._knows(call) else None
+            if run is None:
+                return None
+            answers.append(Answer(run.answer))
+        return answers
+
+    def _query_copy(self, call: Call) -> Execution | None:
+        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
+        ids, types = ids_and_types(call)
+        if method is None or len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
+            return None
+        operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials)
+        run = run_query(method, operation, copies.views(ids))
+        return run if run.code is Code.OK or run.code is Code.FAILED else None
+
+    def _may_gather(self, call: Call) -> bool:
+        if self._mode is not Mode.ASYNC and call.home not in self.deferred:
+            return False
+        has_room = len(self.backlog.entries) < BACKLOG_MAX and not self._context.shortage.prevents_growth(self.rpc.here)
+        return has_room and not call.everyone and self._knows(call)
+
+    def _gather(self, call: Call) -> bytes | None:
+        """The answer of an update on the copies; None if it has to go to the replicas after all."""
+        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
+        member = as_member(call, self.wall_ns)
+        if method is None or len(member.wire) > BYTES_MAX:
+            return None
+        views = copies.views(member.objects)
+        run = run_method(method, member, views)
+        if run.code is Code.FAILED:
+            return run.answer
+        if run.code is not Code.OK or not self.backlog.add(Entry(member, call.fresh, run.answer, self._now)):
+            return None
+        for obj, view in views.items():
+            copies.change(obj, view.writes, self._now)
+        self.counters["updates gathered"] += 1
+        return run.answer
+
+    # ---- asking the replicas
+
+    def _last_entry_on(self, calls: Sequence[Call]) -> int:
+        last_of = self.backlog.last_of
+        return max([0, *[last_of.get(obj, 0) for call in calls for obj, _ in call.objects]]) if last_of else 0
+
+    def _write_through(self, call: Call) -> int:
+        """It follows the whole backlog, so that the replicas never have an update without those before it."""
+        self._count_busy(call, 1)
+        return self._forward(_Request(self._new_ticket(), [call], True, self.backlog.added, self._now))
+
+    def _forward(self, request: _Request) -> int:
+        if self._must_wait(request):
+            self._held_back.append(request)
+        else:
+            self._send(request)
+        return request.ticket
+
+    def _must_wait(self, request: _Request) -> bool:
+        return request.after > self.backlog.done
+
+    def _send(self, request: _Request) -> None:
+        self._sent[request.ticket] = request
+        if request.is_update:
+            self._submit(update(self._context, request.calls[0]), self._now, request.calls[0], request.ticket)
+        elif request.calls:
+            self._note_expected(request)
+            self._submit(fetch(self._context, request.calls), self._now, None, request.ticket)
+        else:
+            self.completions.append(Completion(request.ticket, [], None))
+
+    def _note_expected(self, request: _Request) -> None:
+        for place, call in enumerate(request.calls):
+            obj = call.objects[0][0]
+            if self.tenure.copies.has(obj) and not self.tenure.copies.is_trusted(obj, self._now):
+                run = self._query_copy(call)
+                if run is not None:
+                    request.expected.append((place, run))
+
+    def _completed(self, completion: Completion) -> None:
+        request = self._sent.pop(completion.ticket, None)
+        if request is not None and request.is_update:
+            completion = self._updated(request, completion)
+        elif request is not None and completion.error is None:
+            completion = self._queried(request, completion)
+        follows = self._own.pop(completion.ticket, None)
+        if follows is None:
+            self._answered.append(completion)
+        else:
+            follows(completion)
+
+    def _queried(self, request: _Request, completion: Completion) -> Completion:
+        answers: list[Answer] = completion.result
+        for place, run in request.expected:
+            obj = request.calls[place].objects[0][0]
+            if run.answer != answers[place].value:
+                self.tenure.copies.drop(obj)
+            elif run.code is Code.OK:  # then the answer holds the ctime, which every change moves
+                self.tenure.copies.confirm(obj, request.began)
+        return completion if request.may_follow else _without_followed(completion)
+
+    def _updated(self, request: _Request, completion: Completion) -> Completion:
+        call, copies = request.calls[0], self.tenure.copies
+        self._count_busy(call, -1)
+        if completion.error is not None:
+            self._drop_copies(call)
+            return completion
+        answer, changes = split_report(completion.result)
+        if call.lease != self.tenure.lease:
+            self._drop_copies(call)
+        elif changes is not None:
+            self.tenure.used = self._now
+            for obj, _ in call.objects:
+                if obj in changes:
+                    copies.change(obj, dict(changes[obj]), request.began)
+                    copies.confirm(obj, request.began)
+                else:
+                    copies.drop(obj)
+        if self._mode is not Mode.NONE and call.method != TAKE:
+            self._ask_for_more(call)
+        return Completion(completion.ticket, answer, None)
+
+    def _count_busy(self, call: Call, change: int) -> None:
+        for obj, _ in call.objects:
+            count = self._busy.pop(obj, 0) + change
+            if count:
+                self._busy[obj] = count
+
+    def _drop_copies(self, call: Call) -> None:
+        """Nobody knows what an update has done to its objects."""
+        for obj, _ in call.objects:
+            self.tenure.copies.drop(obj)
+
+    # ---- what the holder does of its own accord
+
+    def _ask_for_more(self, call: Call) -> None:
+        """After an update: open a lease, or take an object that this mount keeps changing."""
+        if not self._holding and self.tenure.wants_lease(self._now):
+            self._holding = self._submit(self.tenure.hold(call.credentials), self._now)
+            self._own[self._holding] = self._lease_ended
+        if not self.tenure.lease or self.tenure.copies.has(call.home):
+            return
+        if len(self._updates_of) > _COUNTED_MAX:
+            self._updates_of.clear()
+        count = self._updates_of[call.home] = self._updates_of.get(call.home, 0) + 1
+        if count >= TAKE_AFTER and count.bit_count() == 1:
+            home = tuple([pair for pair in call.objects if pair[0] == call.home])
+            take = Call(TAKE, home, NO_ARGUMENT, call.credentials, call.home, lease=self.tenure.lease)
+            self._own[self._write_through(take)] = lambda _: None
+
+    def _lease_ended(self, _completion: Completion) -> None:
+        self._holding = 0
+        self._updates_of.clear()
+        self.tenure.end()
+        self.tenure.pause(self._now)
+
+    def _chain_due(self) -> float | None:
+        return self.sender.due(bool(self._held_back) or not self.tenure.lease)
+
+    def _go_on(self) -> None:
+        due = self._chain_due()
+        if due is not None and due <= self._now:
+            self._send_chain()
+        if self.tenure.owed and not self._returning and self._may_give_back():
+            self._returning = self._submit(self.tenure.give_back(), self._now)
+            self._own[self._returning] = self._given_back
+
+    def _may_give_back(self) -> bool:
+        return not self.tenure.lease and not self.backlog.entries
+
+    def _given_back(self, _completion: Completion) -> None:
+        self._returning, self.tenure.owed = 0, b""
+
+    def _send_chain(self) -> None:
+        chain, began = self.sender.next_chain(self._now), self._now
+        if chain is None:
+            self.tenure.end()
+            self._release(self.sender.obstacle)
+            return
+        self.counters["chains"] += 1
+        ticket = self._submit(update(self._context, chain), self._now)
+        self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
+
+    def _chain_ended(self, chain: Call, completion: Completion, began: float) -> None:
+        if self.sender.ended(chain, completion, self._now):
+            for obj, _ in chain.objects:
+                self.tenure.copies.confirm(obj, began)
+        else:
+            self.tenure.end()
+        while self._afterwards and self._afterwards[0][0] <= self.backlog.done:
+            _, obj, action = self._afterwards.popleft()
+            self.afterwards(obj, action)
+        self._release(self.sender.obstacle)
+
+    def _release(self, obstacle: QunfsError | None) -> None:
+        """Send what has waited for the backlog.  If that is stuck, those who wait hear why."""
+        waiting, self._held_back = self._held_back, []
+        for request in waiting:
+            if obstacle is None:
+                self._forward(request)
+            else:
+                self._sent[request.ticket] = request
+                self.completions.append(Completion(request.ticket, None, obstacle))
+
+
+def _without_followed(completion: Completion) -> Completion:
+    """The object that a name leads to may have gathered updates, of which the replicas knew nothing."""
+    return Completion(completion.ticket, [Answer(answer.value) for answer in completion.result], None)

@@ -1,0 +1,93 @@
+"""When the backlog is sent, and what becomes of each chain."""
+
+from collections.abc import Callable
+from typing import Final
+
+import msgpack
+
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.conflicts import describe, status_of, under_another_name
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.errors import LocalError, NoRoom, QunfsError, WrongClock
+from qunfs.protocol.model.operation import MEMBERS_MAX, Call, Operation
+from qunfs.protocol.replica.execution import digest_of
+
+GATHER_S: Final = 0.03
+"""How long an update waits for others to travel with."""
+RETRY_S: Final = 1.0
+
+
+class Sender:
+    """Sends one chain at a time.  ``tell`` gets a line for the log about each update that went wrong."""
+
+    def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
+        self._backlog, self._session, self._n, self._tell = backlog, session, n, tell
+        self._is_sending = False
+        self._retry_at = 0.0
+        self.obstacle: QunfsError | None = None
+        """Why the last attempt has to be repeated: full disks or a wrong clock, which somebody can mend."""
+        self.refused = 0
+        """How many acknowledged updates did not take effect as they were."""
+        self.spared: Final[set[int]] = set()
+        """The objects of those that took no effect at all."""
+
+    def due(self, is_awaited: bool) -> float | None:
+        """When to send the next chain."""
+        entries = self._backlog.entries
+        if self._is_sending or not entries:
+            return None
+        if self.obstacle is not None:
+            return self._retry_at
+        return entries[0].since + (0.0 if is_awaited or len(entries) >= MEMBERS_MAX else GATHER_S)
+
+    def next_chain(self, now: float) -> Call | None:
+        """The chain that is due; :meth:`ended` must follow."""
+        call = self._backlog.chain(self._session, self._n)
+        if call is None:
+            self._put_off(LocalError("the journal in the contents folder cannot be written: see to its disk"), now)
+        self._is_sending = call is not None
+        return call
+
+    def ended(self, call: Call, completion: Completion, now: float) -> bool:
+        """Take in the outcome of a chain; whether replicas have answered as the holder did."""
+        self._is_sending = False
+        backlog, error = self._backlog, completion.error
+        if isinstance(error, NoRoom | WrongClock):
+            if isinstance(error, NoRoom):  # its sequence number is void
+                backlog.finish(0)
+            self._put_off(error, now)
+            return False
+        self.obstacle = None
+        if error is not None:
+            for member in call.members:
+                self._lose(member, str(error))
+            backlog.finish(len(call.members))
+            return False
+        count, digest, refusal = msgpack.unpackb(completion.result)
+        if count < len(call.members):
+            self._stopped_at(count, refusal)
+            return False
+        agrees: bool = digest == digest_of([backlog.entries[place].answer for place in range(count)])
+        backlog.finish(count)
+        return agrees
+
+    def _stopped_at(self, place: int, refusal: bytes) -> None:
+        member = self._backlog.entries[place].member
+        instead = under_another_name(member, refusal)
+        if instead is None:
+            self._lose(member, status_of(refusal).name)
+            self._backlog.finish(place + 1)
+        else:
+            self.refused += 1
+            self._tell(f"{describe(member)}: another client has taken the name; doing {describe(instead)} instead")
+            self._backlog.finish(place, instead)
+
+    def _lose(self, member: Operation, why: str) -> None:
+        self.refused += 1
+        self.spared.update(member.objects)
+        self._tell(f"{describe(member)} was acknowledged and is now refused ({why}); qunfs fsck finds what is left")
+
+    def _put_off(self, error: QunfsError, now: float) -> None:
+        if self.obstacle is None:
+            self._tell(f"{len(self._backlog.entries)} acknowledged update(s) have to wait: {error}")
+        self.obstacle, self._retry_at = error, now + RETRY_S

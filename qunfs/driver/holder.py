@@ -1,0 +1,51 @@
+"""The client of a mount over the network: a QuClient that can hold delegations."""
+
+import logging
+import os
+import time
+from typing import Final, cast
+
+import trio
+
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.holder import Holder, Mode
+from qunfs.driver.client import QuClient
+from qunfs.driver.wall_clock import WALL
+from qunfs.protocol.model.operation import SESSION_BYTES
+
+log = logging.getLogger("qunfs.client")
+
+_LOOK_S: Final = 0.01
+
+
+class HoldingClient(QuClient):
+    """Use it as ``async with client.running(outlasts_cancellation=True)``, so that it can still resign."""
+
+    _machine = Holder
+
+    @property
+    def holder(self) -> Holder:
+        """The state machine."""
+        return cast(Holder, self._client)
+
+    @property
+    def index(self) -> int:
+        """The client's number in the cluster."""
+        return self._principal.index
+
+    def delegate(self, mode: Mode, tag: bytes, backlog: Backlog) -> None:
+        """Begin to use delegations, and to send what an earlier mount has left in the backlog."""
+        self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
+        self._wake_pump()
+
+    async def flush(self) -> None:
+        """Wait until the replicas have all that was gathered.  Raises what keeps it from them."""
+        self._client.wall_ns = WALL.now()
+        await self._finish(self.holder.submit_flush(time.monotonic()))
+
+    async def resign(self) -> None:
+        """Flush, and give the lease back."""
+        self.holder.resign(time.monotonic())
+        await self.flush()
+        while self.holder.tenure.owed:  # noqa: ASYNC110 - once in a mount's life
+            await trio.sleep(_LOOK_S)

@@ -1,0 +1,103 @@
+"""Lease objects, and delegating an existing object to a lease (docs/delegations.md).
+
+A method of a lease object answers (serial number, state) as it leaves them.  Replicas admit an update only with a
+lease of its own client, so ``context.lease`` says who calls.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgpack
+
+from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, one_of, shape_of
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.invocation import Invocation, Refusal, update
+from qunfs.objects.permissions import READ, SEARCH, WRITE, is_superuser, require
+from qunfs.objects.registry import REGISTRY
+from qunfs.objects.state import ATTRIBUTES_ROW, xattr_key
+from qunfs.protocol.model.lease import CHECK, MARK_KEY, OPEN, RECALL, RETURN, TAKE, LeaseState, object_of, serial_of
+from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
+
+TAKEN_BYTES_MAX: Final = 32 * 1024
+"""Rows of an object that can be taken, some 500 names: they all travel in the answer, which replicas store."""
+
+_STATE_KEY: Final = b"\x00s"
+"""Among the protocol's keys, which no method of another type touches."""
+_NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
+_HIDDEN_ROWS: Final = xattr_key(b"trusted.")
+_SERIAL: Final = one_of(int)
+
+
+@REGISTRY.query(CHECK)
+def check(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Only answer."""
+    return _row(_only(views, context, NO_ARGUMENT))
+
+
+@REGISTRY.update(OPEN, grows=True)
+def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Open the caller's lease, if it is the next one.  The caller has seen to it that the last one is over."""
+    view = _own(views, context)
+    serial, _ = msgpack.unpackb(_row(view))
+    if serial_of(context.lease) != serial + 1:
+        return MethodFailed(_row(view))
+    return _set(view, serial + 1, LeaseState.OPEN)
+
+
+@REGISTRY.update(RECALL)
+def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Recall the lease with this serial number, if it is open.  Anybody may."""
+    view = _only(views, context, _SERIAL)
+    if _row(view) != pack((context.argument, LeaseState.OPEN)):
+        return MethodFailed(_row(view))
+    return _set(view, context.argument, LeaseState.RECALLED)
+
+
+@REGISTRY.update(RETURN)
+def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Give the caller's lease back."""
+    view = _own(views, context)
+    serial, _ = msgpack.unpackb(_row(view))
+    if serial_of(context.lease) != serial:
+        return MethodFailed(_row(view))
+    return _set(view, serial, LeaseState.RETURNED)
+
+
+@update(TAKE, NO_ARGUMENT, grows=True)
+def take(call: Invocation) -> None:
+    """Delegate an object to the caller's lease.  The caller learns all its rows, and so must be allowed to see them."""
+    if not call.lease:
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    node = call.node(call.only)
+    require(node.attributes, call.credentials, READ | WRITE | (SEARCH if node.attributes.is_directory else 0))
+    size = 0
+    for key, value in node.view.scan(ATTRIBUTES_ROW):
+        size += len(key) + len(value)
+        if size > TAKEN_BYTES_MAX:
+            raise Refusal(nfsstat3.NFS3ERR_TOOSMALL)
+        if key.startswith(_HIDDEN_ROWS) and not is_superuser(call.credentials):
+            raise Refusal(nfsstat3.NFS3ERR_ACCES)
+    node.view.put(MARK_KEY, call.lease)
+
+
+def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> ObjectView:
+    if shape_of(context.argument) not in takes or len(views) != 1:
+        raise TypeError("not a call of this method")
+    return views[context.objects[0]]
+
+
+def _own(views: Mapping[int, ObjectView], context: Context) -> ObjectView:
+    if object_of(context.lease) != context.objects[0]:
+        raise ValueError("not the caller's lease object")
+    return _only(views, context, NO_ARGUMENT)
+
+
+def _row(view: ObjectView) -> bytes:
+    return view.get(_STATE_KEY) or _NEVER_OPENED
+
+
+def _set(view: ObjectView, serial: int, state: LeaseState) -> bytes:
+    row = pack((serial, state))
+    view.put(_STATE_KEY, row)
+    return row
