@@ -1,12 +1,14 @@
 """A plain pyfuse3 file system that passes everything on to a directory: ``python -m bench.passthrough DIR MOUNTPOINT``.
 
 The floor under a mount: what kernel, pyfuse3 and Python take when nobody has to be asked.  It keeps no state but the
-path of each inode and does one system call or two per request.
+path of each inode and the names in open directories, and does one system call or two per request.  A file with
+several names is known by the one last made or looked up, which is enough for git.
 """
 # ruff: noqa: ARG002 - pyfuse3 says what the parameters are
 
 import argparse
 import errno
+import itertools
 import os
 import stat
 import sys
@@ -32,6 +34,8 @@ class Passthrough(pyfuse3.Operations):
         self._paths: dict[int, str] = {pyfuse3.ROOT_INODE: source}
         self._root = os.lstat(source).st_ino
         self._timeout_s = timeout_s
+        self._listings: dict[int, tuple[int, list[str]]] = {}
+        self._handles = itertools.count(1)
 
     def init(self) -> None:
         print(READY, flush=True)
@@ -80,6 +84,31 @@ class Passthrough(pyfuse3.Operations):
     async def rmdir(self, parent_inode: int, name: bytes, ctx: Any) -> None:
         _call(os.rmdir, self._path(parent_inode, name))
 
+    async def rename(
+        self, parent_inode_old: int, name_old: bytes, parent_inode_new: int, name_new: bytes, flags: int, ctx: Any
+    ) -> None:
+        if flags & ~pyfuse3.RENAME_NOREPLACE:  # that one the kernel has checked
+            raise pyfuse3.FUSEError(errno.EINVAL)
+        old, new = self._path(parent_inode_old, name_old), self._path(parent_inode_new, name_new)
+        _call(os.rename, old, new)
+        if stat.S_ISDIR(self._entry(new).st_mode):
+            for inode, path in self._paths.items():
+                if path.startswith(f"{old}/"):
+                    self._paths[inode] = new + path.removeprefix(old)
+
+    async def link(self, inode: int, new_parent_inode: int, new_name: bytes, ctx: Any) -> pyfuse3.EntryAttributes:
+        path = self._path(new_parent_inode, new_name)
+        _call(os.link, self._path(inode), path)
+        return self._entry(path)
+
+    async def symlink(self, parent_inode: int, name: bytes, target: bytes, ctx: Any) -> pyfuse3.EntryAttributes:
+        path = self._path(parent_inode, name)
+        _call(os.symlink, target, path)
+        return self._entry(path)
+
+    async def readlink(self, inode: int, ctx: Any) -> bytes:
+        return os.fsencode(_call(os.readlink, self._path(inode)))
+
     # ---- attributes
 
     async def getattr(self, inode: int, ctx: Any = None) -> pyfuse3.EntryAttributes:
@@ -94,6 +123,11 @@ class Passthrough(pyfuse3.Operations):
         if fields.update_uid or fields.update_gid:
             uid = attr.st_uid if fields.update_uid else -1
             _call(os.lchown, path, uid, attr.st_gid if fields.update_gid else -1)
+        if fields.update_atime or fields.update_mtime:
+            old = _call(os.lstat, path)
+            atime_ns = (attr if fields.update_atime else old).st_atime_ns
+            mtime_ns = (attr if fields.update_mtime else old).st_mtime_ns
+            _call(lambda: os.utime(path, ns=(atime_ns, mtime_ns), follow_symlinks=False))
         return self._attributes(_call(os.lstat, path))
 
     async def statfs(self, ctx: Any) -> pyfuse3.StatvfsData:
@@ -127,17 +161,35 @@ class Passthrough(pyfuse3.Operations):
     async def flush(self, fh: int) -> None:
         pass
 
+    async def fsync(self, fh: int, datasync: bool) -> None:
+        _call(os.fsync, fh)
+
     async def release(self, fh: int) -> None:
         _call(os.close, fh)
 
     # ---- listings
 
     async def opendir(self, inode: int, ctx: Any) -> int:
-        return inode
+        handle = next(self._handles)
+        self._listings[handle] = (inode, [])
+        return handle
+
+    async def releasedir(self, fh: int) -> None:
+        del self._listings[fh]
+
+    async def fsyncdir(self, fh: int, datasync: bool) -> None:
+        fd = _call(os.open, self._path(self._listings[fh][0]), os.O_RDONLY)
+        try:
+            _call(os.fsync, fd)
+        finally:
+            os.close(fd)
 
     async def readdir(self, fh: int, start_id: int, token: Any) -> None:
-        path = self._path(fh)
-        for place, name in enumerate(sorted(_call(os.listdir, path))[start_id:], start_id + 1):
+        inode, names = self._listings[fh]
+        path = self._path(inode)
+        if start_id == 0:  # read once, so that places hold while the reader removes what it has seen
+            names[:] = sorted(_call(os.listdir, path))
+        for place, name in enumerate(names[start_id:], start_id + 1):
             if not pyfuse3.readdir_reply(token, os.fsencode(name), self._entry(f"{path}/{name}"), place):
                 return
 
