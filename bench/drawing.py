@@ -22,7 +22,9 @@ _STYLES: Final = (
     ("v", (0, (3, 1, 1, 1))),
     ("x", (0, (1, 1))),
 )
-_HATCHES: Final = ("", "///", "...", "xxx", "---")
+_COLORS: Final = ("black", "tab:blue", "tab:orange", "tab:green")
+"""The next one is taken when the styles are used up."""
+_HATCHES: Final = ("", "///", "...", "xxx", "---", "ooo", "|||", "+++")
 _PAPER_STYLE: Final[dict[str, Any]] = {"color": "0.45", "linestyle": ":", "markerfacecolor": "white", "linewidth": 1.0}
 _RC: Final[dict[Any, Any]] = {
     "svg.hashsalt": "qunfs",
@@ -106,10 +108,11 @@ def lines_plot(
             axes.plot(line.x, line.y, marker=marker, label=line.label, **_PAPER_STYLE)
             papers += 1
             continue
+        color = _COLORS[ours // len(_STYLES) % len(_COLORS)]
         ours += 1
         axes.errorbar(
             line.x, line.y, yerr=(line.low, line.high), label=line.label,
-            color="black", marker=marker, markersize=4, linestyle=dashes, linewidth=1.2, capsize=3,
+            color=color, marker=marker, markersize=4, linestyle=dashes, linewidth=1.2, capsize=3,
         )  # fmt: skip
     if log_x:
         axes.set_xscale("log")

@@ -57,16 +57,43 @@ def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool
     return line
 
 
-def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[Figures]]]:
-    """The ordinary records of closed loops of an operation, by protocol."""
-    found = []
-    for workload, label in PROTOCOLS.items():
-        ours = [
-            one for one in records
-            if (one["workload"], one["operation"], one["variant"]) == (workload, operation, "normal")
-        ]  # fmt: skip
-        found.append((label, ours))
+def _transport(one: Figures) -> str:
+    share = one.get("unix_connections")
+    return "unknown transport" if share is None else "Unix sockets" if share > 0.5 else "TCP"
+
+
+def _conditions(one: Figures, among: Sequence[Figures]) -> str:
+    """The end of a label: a record's durability and transport, where the records of its plot differ in them."""
+    aspects: tuple[Callable[[Figures], str], ...] = (lambda other: f"durability {other['durability']}", _transport)
+    return "".join(f", {aspect(one)}" for aspect in aspects if len(set(map(aspect, among))) > 1)
+
+
+def _series(records: Sequence[Figures], name: Callable[[Figures], str]) -> dict[str, list[Figures]]:
+    """The records that may share a line, by its label: those of one name, durability and transport."""
+    found: dict[str, list[Figures]] = {}
+    for one in records:
+        found.setdefault(name(one) + _conditions(one, records), []).append(one)
     return found
+
+
+def _of(records: Sequence[Figures], workload: str) -> list[Figures]:
+    """The records of a workload that were measured with servers."""
+    return [one for one in records if one["workload"] == workload and one["b"] is not None]
+
+
+def _variant(one: Figures) -> str:
+    return str(one["variant"])
+
+
+def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[Figures]]]:
+    """The records of closed loops of an operation, by the label of their line; shared counters have their own."""
+
+    def name(one: Figures) -> str:
+        return PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
+
+    loops = [one for workload in PROTOCOLS for one in _of(records, workload)]
+    series = _series([one for one in loops if one["variant"] == "normal" or "counters" in one], name)
+    return [(label, [one for one in same if one["operation"] == operation]) for label, same in series.items()]
 
 
 def throughput(records: Sequence[Figures]) -> "Figure | None":
@@ -125,11 +152,8 @@ def wire(records: Sequence[Figures]) -> "Figure | None":
 
 def details(records: Sequence[Figures]) -> "Figure | None":
     """Figure 5."""
-    ours = [one for one in records if one["workload"] == "details"]
-    variants = list(dict.fromkeys(one["variant"] for one in ours))
-    lines = [
-        by_faults(name, [one for one in ours if one["variant"] == name], projected, best=True) for name in variants
-    ]
+    series = _series(_of(records, "details"), _variant)
+    lines = [by_faults(label, same, projected, best=True) for label, same in series.items()]
     return lines_plot(lines, "Projected capacity, what costs how much (increments)", FAULTS, "increments/s")
 
 
@@ -139,7 +163,7 @@ def contention(records: Sequence[Figures]) -> "Figure | None":
     for one in records:
         if one["workload"] == "contention":
             for kind in ("isolated", "contending"):
-                line = Line(f"{one['operation']}, {kind}")
+                line = Line(f"{one['operation']}, {kind}{_conditions(one, _of(records, 'contention'))}")
                 for part in one["parts"]:
                     if part[kind] is not None:
                         line.add(part["contending_clients"], part[kind]["mean"])
@@ -164,19 +188,48 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
     groups: list[tuple[str, Sequence[float | None]]] = []
     for one in ours[:4]:
         values = {part["operation"]: part["latency_us"]["p50"] for part in one["parts"]}
-        groups.append((f"b={one['b']}, median", [values.get(name) for name in names]))
+        groups.append((f"b={one['b']}{_conditions(one, ours)}, median", [values.get(name) for name in names]))
     groups.append(("paper, b=1, mean", [paper.NFS_US.get(name) for name in names]))
     return bars_plot(names, groups, "NFS procedures, response time", "microseconds")
 
 
 def postmark(records: Sequence[Figures]) -> "Figure | None":
     """Table 4."""
-    lines = []
-    for variant, label in (("fuse", "through FUSE"), ("direct", "straight at MetadataService")):
-        ours = [one for one in records if (one["workload"], one["variant"]) == ("postmark", variant)]
-        lines.append(by_faults(label, ours, ops_per_s))
+    series = _series(_of(records, "postmark"), _way)
+    lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
     return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
+
+
+def _way(one: Figures) -> str:
+    if one["variant"] == "direct":
+        return "straight at MetadataService"
+    return _variant(one).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
+
+
+def real_work(records: Sequence[Figures]) -> "Figure | None":
+    """Each step beside the passthrough, their mean, and what stays out of it."""
+    ours, mean = _of(records, "work"), "geometric mean"
+    cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
+    names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
+    groups = []
+    for label, same in _series(ours, lambda one: f"b={one['b']}, {_way(one)}").items():
+        fullest = max(same, key=lambda one: len(one["parts"]))
+        shares = {part["operation"]: part["share_of_passthrough"] for part in fullest["parts"]}
+        if all(name in shares for name in cold if not cold[name]):  # a mean of fewer steps is not comparable
+            shares[mean] = fullest["share_of_passthrough"]
+        groups.append((label, [shares.get(name) for name in names]))
+    return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed") if ours else None
+
+
+def creates(records: Sequence[Figures]) -> "Figure | None":
+    """Creates in one directory, by the number of clients."""
+    lines = []
+    for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_way(one)}").items():
+        lines.append(Line(label))
+        for one in sorted(same, key=lambda one: one["clients"]):
+            lines[-1].add(one["clients"], one["ops_per_s"], [run["ops_per_s"] for run in one["runs"]])
+    return lines_plot(lines, "Creates in one directory", "clients", "creates/s")
 
 
 def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | None]":
@@ -187,7 +240,8 @@ def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | 
         lines: dict[str, Line] = {}
         for one in ours:
             for part in one.get("parts") or [one]:
-                line = lines.setdefault(part["operation"], Line(part["operation"]))
+                name = part["operation"] + _conditions(one, ours)
+                line = lines.setdefault(name, Line(name))
                 spread = [value for run in part.get("runs", []) if (value := p50_us(run)) is not None]
                 line.add(one["size"], p50_us(part), spread)
         return lines_plot(
@@ -202,7 +256,7 @@ def sync(records: Sequence[Figures]) -> "Figure | None":
     ours = [one for one in records if one["workload"] == "sync"]
     groups = [(name, [p50_us(part) for one in ours for part in one["parts"] if part["operation"] == name])
               for name in ("first", "again")]  # fmt: skip
-    names = [f"{one['variant']}, b={one['b']}" for one in ours]
+    names = [f"{one['variant']}, b={one['b']}{_conditions(one, ours)}" for one in ours]
     return bars_plot(names, groups, "The next increment, and one more when nothing is amiss", "microseconds (median)")
 
 
@@ -213,12 +267,11 @@ def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | Non
         ours = [one for one in records if one["workload"] == "attack" and one["work"] == work and one["attackers"]]
         names = list(dict.fromkeys(one["variant"] for one in ours))
         groups = []
-        for b in sorted({one["b"] for one in ours}):
-            same = [one for one in ours if one["b"] == b]
+        for level, same in _series(sorted(ours, key=lambda one: one["b"]), lambda one: f"b={one['b']}").items():
             fewest = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers, reverse=True)}
             most = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers)}
-            groups.append((f"b={b}, fewest attackers", [fewest.get(name) for name in names]))
-            groups.append((f"b={b}, most", [most.get(name) for name in names]))
+            groups.append((f"{level}, fewest attackers", [fewest.get(name) for name in names]))
+            groups.append((f"{level}, most", [most.get(name) for name in names]))
         return bars_plot(names, groups[:_GROUPS_MAX], f"Goodput beside attackers: {title}", "share of that without any")
 
     return draw
@@ -233,11 +286,13 @@ def registers(records: Sequence[Figures]) -> "Figure | None":
     ours = [one for one in records if one["workload"] == "registers"]
     if not ours:
         return None
-    names = dict.fromkeys(one["variant"] for one in ours)
+    series = _series(ours, _variant)
 
     def lines(operations: tuple[str, str], get: Getter, best: bool = False) -> list[Line]:
-        chosen = [one for one in ours if one["operation"] in operations]
-        return [by_faults(name, [one for one in chosen if one["variant"] == name], get, best=best) for name in names]
+        return [
+            by_faults(label, [one for one in same if one["operation"] in operations], get, best=best)
+            for label, same in series.items()
+        ]
 
     reads, writes = ("fetch", "read"), ("increment", "write")
     panels = {
@@ -261,6 +316,8 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "contention": contention,
     "nfs": nfs,
     "postmark": postmark,
+    "work": real_work,
+    "creates": creates,
     "sync": sync,
     "registers": registers,
     "scale-names": scale("names", "names in a directory"),

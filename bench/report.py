@@ -74,7 +74,7 @@ def _section(document: Figures) -> str:
     blocks.append(f"finished {html.escape(str(document['finished']))}</p>{_table(results, _RESULT)}")
     rows = [{**one, **part} for one in results for part in one.get("parts", [])]
     if rows:
-        blocks.append(_table(rows, _CONTENTION if workload == "contention" else _PART))
+        blocks.append(_table(rows, {"contention": _CONTENTION, "work": _STEP}.get(workload, _PART)))
     if document.get("left_out"):
         levels = ", ".join(f"b={b}" for b in document["left_out"])
         blocks.append(f"<p class='small'>For want of time only counters were measured at {levels}.</p>")
@@ -143,12 +143,25 @@ _COSTS: Final = (
     ("repairs/op", at("repairs_per_op")),
     ("fsyncs/op", at("fsyncs_per_op")),
 )
+_RATIOS: Final = (
+    ("of passthrough", at("share_of_passthrough")),
+    ("of directory", at("share_of_directory")),
+    ("of async durability", at("share_of_async")),
+    ("of PBFT", at("share_of_pbft")),
+    ("speedup", at("speedup")),
+)
+_STEP: Final = (
+    *((name, at(name)) for name in ("variant", "b", "durability", "operation", "seconds")),
+    *_RATIOS,
+    *_COSTS,
+)
 _RESULT: Final = (
-    *((name, at(name)) for name in ("variant", "attackers", "work", "operation", "size")),
+    *((name, at(name)) for name in ("workload", "variant", "attackers", "work", "operation", "size")),
     *((name, at(name)) for name in ("b", "n", "clients", "durability")),
     ("ops/s", _ops_per_s),
     ("range", _range),
     ("of goodput alone", at("goodput_share")),
+    *_RATIOS,
     *_COSTS,
     ("Unix sockets", at("unix_connections")),
     ("server MB", at("memory_mb", "server_max")),

@@ -20,7 +20,7 @@ _WORKLOADS = ("counter", "pbft", "nfs", "postmark", "attack")
 
 def markdown(documents: Iterable[Figures]) -> str:
     """Counters, the baseline, and what a file system does, by the faults that are tolerated."""
-    records = [one for document in documents for one in document["results"]]
+    records = [one for document in documents for one in document["results"] if "counters" not in one]
     counters = [one for one in records if one["workload"] == "counter" and one["operation"] == "increment"]
     baseline = [one for one in records if one["workload"] == "pbft"]
     tables = [
@@ -57,6 +57,7 @@ _FILES = (
 def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], clients: Sequence[int]) -> str:
     """Increments by Q/U and by the baseline, a column for each at every level, a row for each figure."""
     records = [one for document in documents for one in document["results"] if one["operation"] == "increment"]
+    records = [one for one in records if "counters" not in one]
     columns = [
         (label, b, same)
         for b in faults

@@ -41,6 +41,8 @@ RESULTS = [
     record("nfs", parts=[part("getattr", type="query"), part("create", type="update")]),
     record("postmark", 0, operation="transaction", variant="direct"),
     record("postmark", None, operation="transaction", variant="directory"),
+    record("work", variant="fuse", share_of_passthrough=0.5, parts=[part("rm", cold=False, share_of_passthrough=0.5)]),
+    record("creates", variant="direct"),
     record("sync", variant="object sync", parts=[part("first"), part("again")]),
     *(record("scale", variant="names", size=size, parts=[part("create"), part("lookup")]) for size in (10, 1000)),
     *(record("scale", variant=what, size=7) for what in ("objects", "clients", "updates")),
@@ -123,3 +125,17 @@ def test_the_comparison_at_a_glance_has_a_row_for_each_level() -> None:
     assert none["postmark_direct"]["ops_per_s"] == 100
     assert (one["increment_peak"]["ops_per_s"], one["fetch_few"]["ops_per_s"]) == (500, 1000)
     assert one["getattr"]["type"] == "query"
+
+
+def test_durabilities_transports_and_shared_counters_have_lines_of_their_own() -> None:
+    others = ({"durability": "sync"}, {"unix_connections": 0}, {"variant": "8 shared", "counters": 8})
+    made = plots.throughput(
+        [record("counter", 1, 10), record("counter", 2, 5), *(record("counter", **o) for o in others)]
+    )
+    assert made is not None
+    assert {line.get_label(): list(line[0].get_ydata()) for line in made.axes[0].containers} == {
+        "Q/U, durability async, Unix sockets, increment": [10, 5],
+        "Q/U, durability sync, Unix sockets, increment": [100],
+        "Q/U, durability async, TCP, increment": [100],
+        "Q/U, 8 shared, durability async, Unix sockets, increment": [100],
+    }
