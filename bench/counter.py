@@ -1,14 +1,18 @@
-"""The counter benchmark: closed loops on counters of their own (paper section 4.2, Figure 4)."""
+"""The counter benchmark: closed loops on counters of their own or shared ones (paper section 4.2, Figure 4)."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from bench.counter_client import FIRST_COUNTER, Task
-from bench.measuring.clients import client_processes
+import msgpack
+
+from bench.counter_client import FIRST_COUNTER, Task, fetch_of
+from bench.measuring.clients import Together, client_processes
 from bench.measuring.document import Figures, record
 from bench.measuring.runs import Servers, Timing, loops, undisturbed
+from bench.replicas import Replicas
 from bench.system import System
+from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "bench.counter_client"
 LOOPS_PER_PROCESS: Final = 32
@@ -32,6 +36,17 @@ class Load:
     workload: str = "counter"
     module: str = MODULE
     """What each client process runs."""
+    shared: int = 0
+    """How many counters the loops share; 0: each has its own."""
+
+    def deal(self, counters: Sequence[int]) -> list[int]:
+        """The counter of each loop.  Neighbours share one, and they run in different processes if there are several."""
+        return [counters[i * len(counters) // self.clients] for i in range(self.clients)]
+
+    @property
+    def counter_count(self) -> int:
+        """How many counters the loops start on."""
+        return min(self.clients, self.shared or self.clients)
 
     @property
     def process_count(self) -> int:
@@ -42,7 +57,26 @@ class Load:
 def counters_of(load: Load, n: int) -> list[int]:
     """The first counter of each loop; their preferred quorums are spread over the servers as evenly as it goes."""
     first, apart = (FIRST_COUNTER // n + 1) * n, (load.spread // n + 2) * n
-    return [first + i * apart + i * n // load.clients % n for i in range(load.clients)]
+    return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
+
+
+def checked(
+    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
+) -> Figures:
+    """The figures of a run.  Raises LocalError unless shared counters grew by the increments that were acknowledged."""
+    if not load.shared:
+        return run()[0]
+
+    def total() -> int:
+        assert isinstance(servers, Replicas), "only those can be asked for values"
+        return sum(int(msgpack.unpackb(servers.query(fetch_of(counter)).value)) for counter in set(counters))
+
+    before = total()
+    figures, ended = run()
+    grown, expected = total() - before, ended.done if load.operation == "increment" else 0
+    if grown != expected:
+        raise LocalError(f"the counters grew by {grown} after {expected} increments")
+    return {**figures, "counters": load.counter_count}
 
 
 def tasks_of(system: System, load: Load) -> list[Task]:
@@ -92,7 +126,8 @@ def measure(
             def on_progress(done: int, at: float) -> None:
                 tell(f"{where}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
 
-            return loops(servers, clients, timing, on_progress)[0]
+            counters = counters_of(load, system.cluster.n)
+            return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
 
         while len(runs) < timing.repeat:
             runs.append(undisturbed(once, timing.attempts, tell))

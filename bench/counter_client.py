@@ -1,6 +1,6 @@
 """A client process of the counter benchmarks: ``python -m bench.counter_client DIR``, told its task in JSON.
 
-Each loop has a counter of its own, or all share one.
+Each loop has a counter of its own, or shares it with others.
 """
 
 import os
@@ -72,6 +72,11 @@ async def _prepare(core: QuClient, task: Task) -> None:
 def increment_of(counter: int) -> Call:
     """The call that increments a counter."""
     return _call("increment", counter)
+
+
+def fetch_of(counter: int) -> Call:
+    """The call that reads a counter."""
+    return _call("fetch", counter)
 
 
 def _call(operation: str, counter: int) -> Call:

@@ -15,7 +15,7 @@ from bench.measuring.document import Figures, per, record
 from bench.measuring.processor import cpu_s, rss_bytes
 from bench.measuring.runs import Look, Servers, Window, look, undisturbed
 from bench.postmark import Phase, Progress, Result
-from bench.system import System
+from bench.system import REMOUNT_SECONDS_MAX, System, mount
 from qunfs import mounts
 from qunfs.processes import arguments_of, wait_gone
 from qunfs.protocol.model.errors import LocalError
@@ -23,6 +23,8 @@ from qunfs.protocol.model.errors import LocalError
 UNMOUNT_SECONDS_MAX: Final = 20.0
 NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")
 """What PostMark does not tell of its transactions."""
+NOT_COUNTED: Final = dict.fromkeys(("peer_bytes_per_op", "repairs_per_op", "retries_per_op"))
+"""What the servers' counters do not tell of a mount."""
 
 Watch = Callable[[Progress], object]
 
@@ -68,13 +70,17 @@ class _Meter:
         client_s = self._cpu_s[1] - self._cpu_s[0]
         memory = max(map(rss_bytes, self._clients), default=0) / 1e6
         done, seconds = result.transactions, result.transactions_s
-        frames, wire_bytes = _grown(before, after, "frames"), _grown(before, after, "wire_bytes")
-        counters = {"wire_bytes": wire_bytes, "requests": frames, "round_trips": frames / self._servers.q}
+        counters = traffic(before, after, self._servers.q)
         window = Window(self._servers.n, self._servers.q, before)
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
         latency = {**dict.fromkeys(NOT_SEEN), "mean": per(seconds * 1e6, done)}
-        unknown = dict.fromkeys(("peer_bytes_per_op", "repairs_per_op", "retries_per_op"))
-        return {**figures, "latency_us": latency, **unknown}
+        return {**figures, "latency_us": latency, **NOT_COUNTED}
+
+
+def traffic(before: Look, after: Look, q: int) -> dict[str, float]:
+    """What a client would have counted between two looks, from the servers' counters."""
+    frames = _grown(before, after, "frames")
+    return {"wire_bytes": _grown(before, after, "wire_bytes"), "requests": frames, "round_trips": frames / q}
 
 
 def _grown(before: Look, after: Look, name: str) -> float:
@@ -143,6 +149,35 @@ def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence
         with contextlib.suppress(OSError):
             run_in.rmdir()
     return {**one, "projected_ops_per_s": None, "directory": str(directory)}
+
+
+def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> dict[str, str]:
+    """Mount options by the variant's name: ``options`` alone, and with each of ``also``."""
+    return {name: options} | {f"{name}, {more}": f"{options},{more}".strip(",") for more in also}
+
+
+@contextlib.contextmanager
+def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
+    """A new mount for the block; its processes.  After an error it is left to the end of the system."""
+    mount(system, options)
+    yield [one.pid for one in mounts.records(system.cluster)]
+    mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+
+
+def try_options(system: System, each: Sequence[str]) -> None:
+    """Raises LocalError for options that a mount refuses, so that a misspelt one costs no run."""
+    for options in each:
+        with mounted_with(system, options):
+            pass
+
+
+def fsync_directory(directory: Path) -> None:
+    """Wait for what a file system has acknowledged there and still holds back."""
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
 
 
 @contextlib.contextmanager

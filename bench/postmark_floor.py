@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from bench import mounted
-from bench.measuring.document import Figures, record
+from bench.measuring.document import Figures
+from bench.measuring.rounds import over_rounds
 from bench.measuring.runs import Servers
 from bench.system import System, remount
 
@@ -36,7 +37,7 @@ def in_turns(
         ours: list[Figures] = []
         for variant, options in variants.items():
             remount(system, options)
-            step(f"b={system.cluster.b}: PostMark on the mount{', nocto' * (variant == NOCTO)}{of}")
+            step(f"b={system.cluster.b}: PostMark on the mount{variant.removeprefix('fuse')}{of}")
             ours.append(mounted.on_mount(system, servers, variant=variant, repeat=1, **given))
         step(f"PostMark on a plain pyfuse3 passthrough{of}")
         with mounted.passed_through(below, top, timeout_s) as pid:
@@ -44,7 +45,7 @@ def in_turns(
         step(f"PostMark on the directory underneath{of}")
         others = [passed, mounted.on_directory(below, system.scratch, "directory", repeat=1, **given)]
         turns.append(_with_shares(ours, others))
-    return [_together(records) for records in zip(*turns, strict=True)]
+    return over_rounds(turns)
 
 
 def _with_shares(ours: Sequence[Figures], others: Sequence[Figures]) -> list[Figures]:
@@ -54,11 +55,3 @@ def _with_shares(ours: Sequence[Figures], others: Sequence[Figures]) -> list[Fig
             one["runs"][0][f"share_of_{other['variant']}"] = round(one["ops_per_s"] / other["ops_per_s"], 4)
         other["runs"][0]["share_of_this"] = round(ours[0]["ops_per_s"] / other["ops_per_s"], 4)
     return [*ours, *others]
-
-
-def _together(turns: Sequence[Figures]) -> Figures:
-    """One record of those of one run each."""
-    first, runs = turns[0], [one["runs"][0] for one in turns]
-    configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
-    unknown = {name: None for name in runs[0] if name in first and first[name] is None}
-    return record(configuration, runs, **unknown)

@@ -13,6 +13,7 @@ from qunfs import processes
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Answer, Call
 
 ANSWER_SECONDS_MAX: Final = 10.0
 START_SECONDS_MAX: Final = 30.0
@@ -45,6 +46,16 @@ class Replicas:
     def ask(self) -> list[dict[str, Any] | None]:
         """What each counts; None for one that does not answer in time."""
         return trio.from_thread.run(ask_all, self._core, self.n, self.answer_seconds_max, trio_token=self._token)
+
+    def query(self, call: Call) -> Answer:
+        """The answer to a query.  Raises LocalError when there is none in time."""
+
+        async def ask() -> Answer:
+            with trio.move_on_after(self.answer_seconds_max):
+                return (await self._core.query(call))[0]
+            raise LocalError(f"the replicas have not answered a query after {self.answer_seconds_max:.0f} s")
+
+        return trio.from_thread.run(ask, trio_token=self._token)
 
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:

@@ -207,6 +207,7 @@ class Together:
         self.overdue_ns = [unpacked(report.overdue) for report in reports]
         """Those of the operations that were under way at the end."""
         self.latencies_ns: list[int] = sorted(one for latencies in self.each_ns for one in latencies)
+        self.done = sum(report.done for report in reports)
         self.cpu_s = sum(report.cpu_s for report in reports)
         self.rss_mb = max(report.rss_bytes for report in reports) / 1e6
         self.counters: Counter[str] = Counter()

@@ -45,6 +45,8 @@ class Report:
     cpu_s: float
     rss_bytes: int
     counters: dict[str, float]
+    done: int = 0
+    """All operations of the schedule, measured or not."""
 
 
 class Recorder:
@@ -90,7 +92,7 @@ class Recorder:
         cpu_before, before = self._before or (cpu_after, after)
         grown = {name: value - before.get(name, 0) for name, value in after.items()}
         memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-        return Report(packed(self.latencies), packed(self.overdue), cpu_after - cpu_before, memory, grown)
+        return Report(packed(self.latencies), packed(self.overdue), cpu_after - cpu_before, memory, grown, self._done)
 
 
 async def closed_loop(operation: Operation, recorder: Recorder) -> None:

@@ -1,8 +1,13 @@
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
-from bench.counter import Load, counters_of, peak
+from bench.counter import Load, checked, counters_of, peak
+from bench.replicas import Replicas
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Answer
+from qunfs.protocol.model.packing import pack
 
 
 @pytest.mark.parametrize(("n", "clients"), [(1, 4), (6, 1), (6, 16), (26, 16), (26, 64), (21, 3)])
@@ -29,3 +34,15 @@ def test_loops_run_in_as_few_processes_as_keep_up() -> None:
 
 def test_the_peak_is_whatever_got_most_done() -> None:
     assert peak([{"ops_per_s": 1, "clients": 1}, {"ops_per_s": 3, "clients": 4}, {"ops_per_s": 2}])["clients"] == 4
+
+
+def test_shared_counters_have_equally_many_loops_from_every_process() -> None:
+    counters = counters_of(Load(64, shared=8), 6)
+    assert list(Counter(counters).values()) == [8] * 8
+    assert set(counters[::2]) == set(counters[1::2])
+
+
+def test_a_lost_increment_is_noticed() -> None:
+    replicas = Mock(Replicas, query=Mock(side_effect=[Answer(pack(5)), Answer(pack(7))]))
+    with pytest.raises(LocalError, match="grew by 2 after 3 increments"):
+        checked(replicas, Load(2, shared=1), [9, 9], lambda: ({}, Mock(done=3)))

@@ -11,7 +11,7 @@ from bench.baselines.pbft import driver, keys
 from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from bench.baselines.pbft.loops import Task
 from bench.baselines.pbft.options import arguments_of
-from bench.counter import Load
+from bench.counter import Load, checked
 from bench.counter_client import FIRST_COUNTER
 from bench.measuring.clients import client_processes
 from bench.measuring.document import Figures, record
@@ -101,11 +101,12 @@ def measure(group: Group, load: Load, timing: Timing, tell: Tell) -> Figures:
     runs: list[Figures] = []
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:
 
+        def on_progress(done: int, at: float) -> None:
+            tell(f"{what}, run {len(runs) + 1}: {at:.1f} s, {done} done")
+
         def once() -> Figures:
             before = group.ask()
-            figures, _ = loops(
-                group, clients, timing, lambda done, at: tell(f"{what}, run {len(runs) + 1}: {at:.1f} s, {done} done")
-            )
+            figures = checked(group.replicas, load, _counters(load), lambda: loops(group, clients, timing, on_progress))
             return {**figures, **_agreement(before, group.ask())}
 
         while len(runs) < timing.repeat:
@@ -113,8 +114,12 @@ def measure(group: Group, load: Load, timing: Timing, tell: Tell) -> Figures:
     return record(_configuration(group, load), runs, label=LABEL, tuning=asdict(group.tuning))
 
 
+def _counters(load: Load) -> list[int]:
+    return load.deal(range(FIRST_COUNTER, FIRST_COUNTER + load.counter_count))
+
+
 def _tasks(group: Group, load: Load) -> list[Task]:
-    counters = [FIRST_COUNTER + i for i in range(load.clients)]
+    counters = _counters(load)
     made, count = group.system.cluster, load.process_count
     if count >= len(made.clients):  # the first name is the observer's
         raise LocalError(f"{count} client processes need {count + 1} names, and there are {len(made.clients)}")

@@ -2,7 +2,20 @@
 
 import typer
 
-from qunfs.cli.bench import attack, compare, contention, counter, nfs, postmark, registers, report, scale, sync
+from qunfs.cli.bench import (
+    attack,
+    compare,
+    contention,
+    counter,
+    creates,
+    nfs,
+    postmark,
+    registers,
+    report,
+    scale,
+    sync,
+    work,
+)
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
@@ -27,11 +40,13 @@ for command in (
     counter.counter,
     compare.compare,
     contention.contention,
+    creates.creates,
     nfs.nfs,
     postmark.postmark,
     registers.registers,
     report.report,
     scale.scale,
     sync.sync,
+    work.work,
 ):
     app.command(no_args_is_help=False)(command)

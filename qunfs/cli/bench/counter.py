@@ -1,5 +1,6 @@
 """``qunfs bench counter``: closed loops on counters (paper, Figures 4 and 5)."""
 
+from contextlib import nullcontext
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -19,10 +20,11 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import COMMON, View, field, sink, spread
+from qunfs.cli.bench.output import COMMON, Column, Figures, View, field, sink, spread
 from qunfs.cli.options import Durability, DurabilityOption
 
 if TYPE_CHECKING:
+    from bench.counter import Load
     from bench.measuring.runs import Timing
 
 
@@ -54,27 +56,44 @@ def counter(
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
+    counters: Annotated[
+        int, typer.Option(min=0, metavar="N", help="Counters that the loops share; 0: each loop has its own.")
+    ] = 0,
+    pbft: Annotated[
+        bool, typer.Option("--pbft", help="Take turns with the PBFT baseline under the same load.")
+    ] = False,
 ) -> None:
     """Increment counters as fast as it goes.
 
     Clients are closed loops, each on a counter of its own.  With several numbers of clients the best one of each
     level of faults is its peak.  All servers and clients share this machine's processors: beside what is measured
-    there is a projection of what servers would do with a machine each.
+    there is a projection of what servers would do with a machine each.  With --counters the loops are divided evenly
+    among that many counters, whose values are checked after each run.
 
     \b
     Example:
       qunfs bench counter --faults 0-5 --clients 1,16 --repeat 5 --json counter.json --plot plots
       qunfs bench counter --faults 1 --clients 1 --seconds 5 --json -
+      qunfs bench counter --faults 1-5 --clients 64 --processes 1 --counters 8 --pbft
       qunfs bench counter --details --faults 1,3,5 --json details.json
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
+    from bench.counter import Load
     from bench.measuring.document import document
     from bench.measuring.runs import Timing
     from bench.system import interruptible
 
     if details and operation is not CounterOperation.INCREMENT:
         raise typer.BadParameter("--details is about increments: leave out --operation")
+    if details and (counters or pbft):
+        raise typer.BadParameter("--details has variants of its own: leave out --counters and --pbft")
+    if pbft and 0 in faults:
+        raise typer.BadParameter("PBFT needs a fault to tolerate: give --faults from 1")
+    if counters > max(clients):
+        raise typer.BadParameter(f"{counters} counters need as many loops: give more --clients")
+    variant = f"{counters} shared" if counters else "normal"
+    loads = [Load(count, processes, operation.value, variant=variant, shared=counters) for count in clients]
     timing = Timing(seconds, warm_up, repeat, attempts)
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
@@ -82,38 +101,51 @@ def counter(
             if details:
                 records += _details(b, clients, processes, durability, timing, place, view)
             else:
-                records += _level(b, clients, processes, operation, durability, timing, place, view)
-        columns = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
+                records += _level(b, loads, pbft, durability, timing, place, view)
+        columns: tuple[Column, ...] = (
+            (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details or counters else COLUMNS
+        )
+        if pbft:
+            columns = (("", _protocol), *columns, ("of PBFT", field("share_of_pbft", digits=2)))
         out.finish(document("details" if details else "counter", records), columns, view, plot_to)
 
 
 def _level(
     b: int,
-    clients: Numbers,
-    processes: int,
-    operation: CounterOperation,
+    loads: "list[Load]",
+    pbft: bool,
     durability: Durability,
     timing: "Timing",
     place: PlaceOption,
     view: "View",
 ) -> list[dict[str, Any]]:
     """The records of one level of faults."""
-    from bench.counter import Load, measure, peak, tell_of
+    from bench.baselines.pbft.runner import temporary_group
+    from bench.beside_pbft import in_turns
+    from bench.counter import measure, peak, tell_of
     from bench.replicas import observed
     from bench.system import temporary_replicas
 
-    records = []
+    turns = []
     with (
         temporary_replicas(b, durability.value, place, view.of(b), clients=16) as system,
         observed(system) as servers,
+        temporary_group(b, durability.value, place, view.of(b)) if pbft else nullcontext() as group,
     ):
-        for count in clients:
-            load = Load(count, processes, operation.value)
-            records.append(measure(system, servers, load, timing, view.progress))
-            view.done(tell_of(records[-1]))
-    if len(records) > 1:
-        peak(records)["peak"] = True
-    return records
+        for load in loads:
+            if group is None:
+                turns.append([measure(system, servers, load, timing, view.progress)])
+            else:
+                turns.append(in_turns(system, servers, group, load, timing, view.progress))
+            view.done(tell_of(turns[-1][0]))
+    if len(loads) > 1:
+        for of_a_protocol in zip(*turns, strict=True):
+            peak(of_a_protocol)["peak"] = True
+    return [one for records in turns for one in records]
+
+
+def _protocol(one: Figures) -> str:
+    return "PBFT" if one["workload"] == "pbft" else "Q/U"
 
 
 def _details(

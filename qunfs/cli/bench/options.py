@@ -72,6 +72,13 @@ AttemptsOption = Annotated[
         min=1, max=20, metavar="N", help="How often a run is made at most when others use over 5 % of the processors."
     ),
 ]
+AlsoOption = Annotated[
+    list[str] | None,
+    typer.Option("--also", metavar="OPTS", help="Also measure a mount with -o OPTS; may be given several times."),
+]
+TimeoutOption = Annotated[
+    float, typer.Option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may believe attributes and names.")
+]
 PlaceOption = Annotated[
     Path | None, typer.Option("--in", metavar="PATH", help="Where the temporary cluster goes; /tmp by default.")
 ]

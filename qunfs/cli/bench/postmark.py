@@ -7,12 +7,14 @@ import typer
 
 from qunfs.cli.bench.options import (
     ONE_FAULT,
+    AlsoOption,
     AttemptsOption,
     FaultsOption,
     JsonOption,
     PlaceOption,
     PlotOption,
     RepeatOption,
+    TimeoutOption,
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
@@ -24,8 +26,8 @@ if TYPE_CHECKING:
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
 TIMEOUT_S: Final = 1.0
-ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", "floor", "timeout", "nocto", "place", "plot_to")
-ONLY_WITH_A_MOUNT: Final = ("floor", "timeout", "nocto")
+ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", "floor", "timeout", "nocto", "also", "place", "plot_to")
+ONLY_WITH_A_MOUNT: Final = ("floor", "timeout", "nocto", "also")
 
 
 def postmark(
@@ -40,13 +42,10 @@ def postmark(
     floor: Annotated[
         bool,
         typer.Option(
-            "--floor", help="Also with --nocto, on a plain pyfuse3 passthrough, and on the directory underneath."
+            "--floor", help="Also with --nocto (or each --also), on a plain pyfuse3 passthrough, and on the directory."
         ),
     ] = False,
-    timeout: Annotated[
-        float,
-        typer.Option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may believe attributes and names."),
-    ] = TIMEOUT_S,
+    timeout: TimeoutOption = TIMEOUT_S,
     nocto: Annotated[
         bool, typer.Option("--nocto", help="Mount with -o nocto: an open believes attributes as the kernel does.")
     ] = False,
@@ -59,6 +58,7 @@ def postmark(
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
+    also: AlsoOption = None,
 ) -> None:
     """Run PostMark.
 
@@ -75,6 +75,8 @@ def postmark(
     Exit codes: 0 measured and the counts are right, 1 failed or counts are wrong, 2 wrong usage, 130 interrupted.
     """
     _refuse_contradictions(context, plain, direct)
+    if also and not floor:
+        raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
     from bench.measuring.document import document
     from bench.system import interruptible
 
@@ -89,7 +91,7 @@ def postmark(
                     records.append(_direct(b, durability, place, view, given))
                 else:
                     beside = floor and b == faults[0]
-                    records += _through_fuse(b, durability, place, view, given, timeout, nocto, beside)
+                    records += _through_fuse(b, durability, place, view, given, timeout, nocto, beside, also or [])
         out.finish(document("postmark", records), COLUMNS, view, plot_to)
 
 
@@ -129,11 +131,12 @@ def _through_fuse(
     timeout: float,
     nocto: bool,
     floor: bool,
+    also: list[str],
 ) -> list[dict[str, Any]]:
     """The records through FUSE, and with ``floor`` those of the passthrough and the directory.
 
     The passthrough believes attributes at an open as long as the kernel does, which is what ``nocto`` means: beside
-    it both kinds of mount are measured.
+    it both kinds of mount are measured, unless ``also`` names other options.
     """
     from bench import mounted
     from bench.postmark_floor import NOCTO, in_turns
@@ -148,7 +151,10 @@ def _through_fuse(
         observed(system) as servers,
     ):
         if floor:
-            variants = {NOCTO: without} if nocto else {"fuse": options, NOCTO: without}
+            if nocto:
+                variants = mounted.variants_of(also, without, NOCTO)
+            else:
+                variants = mounted.variants_of(also or ["nocto"], options)
             records = in_turns(system, servers, variants, timeout, step=view.step, **given)
         else:
             view.step(f"b={b}: PostMark on the mount")

@@ -8,12 +8,14 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from statistics import geometric_mean
 from typing import Any
 
 import pytest
 
 from bench.measuring.document import complaints
 from bench.system import processes_of
+from bench.work.steps import NAMES
 from qunfs import mounts
 
 PATIENCE_S = 300.0
@@ -297,3 +299,43 @@ def test_registers_are_measured_beside_objects(place: Path, tmp_path: Path) -> N
     }  # fmt: skip
     assert all(one["operations"] and one["wire_bytes_per_op"] for one in made["results"])
     assert (tmp_path / "registers.png").exists()
+
+
+def test_everyday_work_is_compared_step_by_step(place: Path) -> None:
+    made = result("work", "--faults", "0", "--entries", "10", "--attempts", "1", "--in", place)
+    ours, passthrough, _ = made["results"]
+    assert tuple(part["operation"] for part in ours["parts"]) == NAMES
+    shares = [other["seconds"] / one["seconds"] for one, other in zip(ours["parts"], passthrough["parts"], strict=True)]
+    assert [part["share_of_passthrough"] for part in ours["parts"]] == pytest.approx(shares, rel=0.01)
+    assert ours["share_of_passthrough"] == pytest.approx(geometric_mean(shares[:-1]), rel=0.01)
+
+
+def test_creates_by_many_are_compared_with_those_by_one(place: Path) -> None:
+    records = result("creates", "--faults", "0", "--clients", "1,2", *QUICK, "--in", place)["results"]
+    assert [(one["variant"], one["processes"]) for one in records] == [("fuse", 1), ("fuse", 2), *[("direct", 1)] * 2]
+    for one, many in (records[:2], records[2:]):
+        assert many["speedup"] == _ratio(many, one)
+
+
+def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:
+    ours, theirs = result("counter", "--clients", "4", "--counters", "2", "--pbft", *QUICK, "--in", place)["results"]
+    assert (ours["workload"], theirs["workload"], ours["counters"], theirs["counters"]) == ("counter", "pbft", 2, 2)
+    assert ours["share_of_pbft"] == _ratio(ours, theirs)
+
+
+def _ratio(one: dict[str, Any], other: dict[str, Any]) -> object:
+    return pytest.approx(one["ops_per_s"] / other["ops_per_s"], rel=0.01) if other["ops_per_s"] else None
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("work --steps untar,zip", "'zip' is not a step"),
+        ("postmark --also nocto", "--floor"),
+        ("counter --pbft --faults 0", "needs a fault"),
+    ],
+)
+def test_what_cannot_be_compared_is_refused(words: str, why: str) -> None:
+    ended = bench(*words.split())
+    assert ended.returncode == 2
+    assert why in ended.stderr

@@ -1,0 +1,76 @@
+"""``qunfs bench creates``: what many gain over one when they create files in the same directory."""
+
+from typing import Any, Final
+
+from qunfs.cli.bench.options import (
+    ONE_FAULT,
+    AlsoOption,
+    AttemptsOption,
+    ClientsOption,
+    FaultsOption,
+    JsonOption,
+    Numbers,
+    PlaceOption,
+    PlotOption,
+    RepeatOption,
+    SecondsOption,
+    WarmUpOption,
+)
+from qunfs.cli.bench.output import View, field, sink, spread, throughput
+from qunfs.cli.options import Durability, DurabilityOption
+
+ONE_AND_MANY: Final = Numbers([1, 16])
+
+
+def creates(
+    faults: FaultsOption = ONE_FAULT,
+    clients: ClientsOption = ONE_AND_MANY,
+    also: AlsoOption = None,
+    seconds: SecondsOption = 3.0,
+    warm_up: WarmUpOption = 0.5,
+    repeat: RepeatOption = 1,
+    durability: DurabilityOption = Durability.ASYNC,
+    attempts: AttemptsOption = 3,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Create files in one directory, alone and together.
+
+    Clients are processes on one mount, and then loops of one process straight at MetadataService ("direct").  The
+    speedup is over the fewest clients in the same round.  In the end a new mount counts the names.
+
+    \b
+    Example:
+      qunfs bench creates --clients 1,16 --also nocto --repeat 5 --json creates.json
+
+    Exit codes: 0 measured and the counts are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from bench.creates import Creates
+    from bench.measuring.document import document
+    from bench.measuring.runs import Timing
+    from bench.mounted import try_options, variants_of
+    from bench.replicas import observed
+    from bench.system import interruptible, temporary_replicas
+
+    timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
+    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+        records: list[dict[str, Any]] = []
+        for b in faults:
+            with temporary_replicas(b, durability.value, place, view.of(b)) as system, observed(system) as servers:
+                try_options(system, also or ())
+                records += Creates(system, servers, timing, view.of(b), view.progress).in_turns(variants, clients)
+        out.finish(document("creates", records), COLUMNS, view, plot_to)
+
+
+COLUMNS: Final = (
+    ("b", field("b", digits=0)),
+    ("where", field("variant")),
+    ("clients", field("clients", digits=0)),
+    ("creates/s", throughput),
+    ("range", spread),
+    ("speedup", field("speedup", digits=2)),
+    ("p50 us", field("latency_us", "p50", digits=0)),
+    ("client us/op", field("client_cpu_us_per_op", digits=0)),
+    ("trips/op", field("round_trips_per_op", digits=2)),
+)
