@@ -102,11 +102,9 @@ def counter(
                 records += _details(b, clients, processes, durability, timing, place, view)
             else:
                 records += _level(b, loads, pbft, durability, timing, place, view)
-        columns: tuple[Column, ...] = (
-            (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details or counters else COLUMNS
-        )
+        columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
         if pbft:
-            columns = (("", _protocol), *columns, ("of PBFT", field("share_of_pbft", digits=2)))
+            columns = BESIDE_PBFT
         out.finish(document("details" if details else "counter", records), columns, view, plot_to)
 
 
@@ -174,4 +172,9 @@ COLUMNS: Final = (
     *COMMON,
     ("range", spread),
     ("", lambda one: "peak" if one.get("peak") else ""),
+)
+BESIDE_PBFT: Final = (
+    ("", _protocol),
+    *(column for column in COLUMNS if column[0] not in ("p90", "p99", "server us/request", "projected ops/s")),
+    ("of PBFT", field("share_of_pbft", digits=2)),
 )
