@@ -130,7 +130,8 @@ def _measure(job: Job, step: Step, top: Path, servers: Servers, serving: Sequenc
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     began = time.monotonic()
     output = job.run(step.command, top)
-    fsync_directory(top)
+    if not isinstance(servers, NoServers):  # elsewhere it would wait for the disk, which a mount of ours does not
+        fsync_directory(top)
     seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
     after = look(servers.pids(), servers.ask(), serving)

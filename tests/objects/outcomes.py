@@ -16,6 +16,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.state import unpack_attributes, unpack_header
+from qunfs.protocol.model.lease import new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials, MethodClass, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
@@ -45,12 +46,16 @@ ODD = (*VALUES, *NUMBERS, *SIMPLE, *NESTED)
 rng = random.Random()
 
 
+def _lease(serial: int) -> bytes:
+    return new_lease(9, b"tag", serial)
+
+
 class Tree:
     """Objects of all types, and which ids there are to speak of."""
 
     def __init__(self) -> None:
         self.state = State(REGISTRY, genesis_rows(1000, 1000, 0o777, START_NS))
-        self.sequence = 0
+        self.sequence = self.serial = 0
         self.ids = [ROOT, COUNTER]
         none = (None,) * 6 + (False, None, None)
         directory, sub, sticky = (self.new(directory=True) for _ in range(3))
@@ -89,10 +94,12 @@ class Tree:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
         else:
             now = START_NS + self.sequence
-            once = (now, order[0], b"\7" * 16, self.sequence)
+            lease = _lease(self.serial + (method == "lease.open")) if method.startswith("lease.") else b""
+            once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
                 found, Operation(order, kinds, method, 1, packed, cred, *once), 9, self.sequence, views, DEFAULT_LIMITS
             )
+        self.serial += method == "lease.open" and execution.effective
         return execution, {obj: dict(view.changes()) for obj, view in views.items()} if execution.effective else {}
 
     def apply(self, changes: dict[int, dict[bytes, bytes | None]]) -> None:
@@ -296,6 +303,11 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "fsck.retype": _retype,
     "fsck.rows": lambda _: (rng.choice([b"", b"a", b"e", b"ed", b"x"]), rng.choice([0, 60, 900])),
     "fsck.unbind": _unbind,
+    "lease.check": _nothing,
+    "lease.open": _nothing,
+    "lease.recall": lambda tree: tree.serial,
+    "lease.return": _nothing,
+    "lease.take": _nothing,
     "load.begin": _begin,
     "load.put": _pieces,
     "topo.fetch": _nothing,
@@ -308,6 +320,8 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
     kind, _, name = method.partition(".")
     if kind in ("counter", "topo"):
         return {COUNTER if kind == "counter" else TOPOLOGY}
+    if kind == "lease":
+        return {_there(tree) if name == "take" else object_of(_lease(0))}
     if kind == "load":
         return {ROOT} if name == "begin" else {piece[0] for piece in argument[0]}
     if kind == "fsck":

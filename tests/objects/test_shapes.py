@@ -12,7 +12,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.codes import STORE_BYTES
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import Attributes, DirectoryHeader, unpack_attributes, unpack_header
-from qunfs.protocol.model.operation import VOID, Code
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Code
 from tests.objects import outcomes
 from tests.objects.outcomes import ARGUMENTS, COUNTER, NESTED, NUMBERS, PEOPLE, Tree
 
@@ -60,7 +60,7 @@ def tree() -> Tree:
 
 
 def test_there_are_arguments_for_every_method() -> None:
-    assert set(ARGUMENTS) == {name for name, _ in REGISTRY._methods} - {VOID}
+    assert set(ARGUMENTS) == {name for name, _ in REGISTRY._methods} - {VOID, GROUP, CHAIN}
 
 
 @pytest.mark.parametrize("method", sorted(ARGUMENTS))
