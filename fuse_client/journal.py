@@ -12,14 +12,17 @@ would undo later ones.  So it counts only until the machine restarts, unless an 
 import contextlib
 import logging
 import os
+import re
 import struct
 import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+import msgpack
+
 from qunfs.delegation.backlog import Backlog
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 
 log = logging.getLogger(__name__)
 
@@ -27,6 +30,8 @@ NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 _FORMAT: Final = _KIND + b"1 "
 _SEALED: Final = b"sealed"
+_UNSYNCED: Final = re.compile(_FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
+"""The first line after a restart: a power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -55,9 +60,18 @@ class JournalFile:
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
         self._is_sealed = line == _FORMAT + _SEALED
         if not self._is_sealed and line != _FORMAT + _boot():
+            if not _UNSYNCED.fullmatch(line):
+                raise self._damaged()
             log.warning("%s is from before the machine restarted: the last changes before that may be lost", self._path)
             return Backlog(self)
-        return Backlog(self, self._records(data))
+        records = self._records(data)
+        try:
+            return Backlog(self, records)
+        except (ValueError, TypeError, LookupError, QunfsError) as error:
+            raise self._damaged() from error
+
+    def _damaged(self) -> LocalError:
+        return LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
 
     def _records(self, data: bytes) -> list[bytes]:
         """All but a last one that was cut short, which nobody has relied on."""
@@ -66,10 +80,14 @@ class JournalFile:
             length, checksum = _HEAD.unpack_from(data, at)
             at += _HEAD.size + length
             if at > len(data):
+                if _begins_with_record(data[at - length :]):  # so it is the length that is wrong
+                    raise self._damaged()
                 break
             records.append(data[at - length : at])
             if not length or zlib.crc32(records[-1]) != checksum:
-                raise LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
+                raise self._damaged()
+        if self._is_sealed and at != len(data):
+            raise self._damaged()
         return records
 
     def append(self, record: bytes) -> bool:
@@ -123,12 +141,22 @@ class JournalFile:
         finally:
             os.close(fd)
 
-    def close(self, records: Sequence[bytes]) -> None:
-        """Leave these records for the next mount, durably."""
-        self.rewrite(records, seal=bool(records))
+    def close(self, records: Sequence[bytes]) -> bool:
+        """Leave these records for the next mount, durably; whether the disk took them."""
+        is_written = self.rewrite(records, seal=bool(records))
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None
+        return is_written
+
+
+def _begins_with_record(data: bytes) -> bool:
+    """Records are msgpack, which shows by itself where it ends."""
+    try:
+        msgpack.unpackb(data)
+    except ValueError as error:
+        return isinstance(error, msgpack.ExtraData)
+    return True
 
 
 def _framed(record: bytes) -> bytes:
