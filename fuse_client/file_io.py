@@ -14,6 +14,7 @@ import mmap
 import os
 import uuid
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pyfuse3
 import trio
@@ -276,7 +277,7 @@ class FileIO:
         if file.fd is None:
             file.fd = self._contents.create(file.object)
             if file.removed:
-                self._contents.detach(file.object)
+                self._files.detach(file.object)
         file.loaded = True
         return file.fd
 
@@ -373,7 +374,9 @@ class FileIO:
         """SETATTR; raises StatusError.  The lock is held."""
         asked = self._files.cache.now()
         file.telling = True
-        result = await self._service.setattr(credentials, file.object, new, guard)
+        setattr_ = partial(self._service.setattr, credentials, file.object, new, guard)
+        shrinks = new.size is not None and new.size < file.known.size  # contents are cut next, which cannot be undone
+        result = await (self._files.gathering.for_good(file.object, setattr_) if shrinks else setattr_())
         if result.status in GONE and file.handles:  # removed elsewhere: what is open here lives on
             self._files.removed_elsewhere(file)
             return
@@ -452,6 +455,9 @@ class FileIO:
                 mark_cut(fd)
                 file.cut = True
             if file.removed:
+                if fd is not None and size < before:  # a gathered removal may yet be lost
+                    mark(fd)
+                    file.marked, file.cut = True, False
                 file.note_change(credentials, self._files.now_ns())
             else:
                 await self._send_size(file, new, credentials, before, granted, guard)

@@ -20,6 +20,7 @@ from fuse_client.cheap_lock import CheapLock
 from fuse_client.contents import ContentStore
 from fuse_client.credentials import SUPERUSER
 from fuse_client.errors import GONE, StatusError
+from fuse_client.gathering import Gathering
 from fuse_client.name_cache import NameCache
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
@@ -78,6 +79,8 @@ class OpenFile:
     """Held while sizes travel: two SETATTRs under way could take effect in the wrong order."""
     writers: set[int] = field(default_factory=set)
     """The numbers of the handles for writing of which no descriptor has been closed yet."""
+    doubted: bool = False
+    """Whether the attributes, or the removal, may come from a gathered update that the replicas have refused."""
 
     @property
     def known(self) -> fattr3:
@@ -151,10 +154,10 @@ class Files:
         cache: AttributeCache,
         names: NameCache,
         now_ns: Callable[[], int] = WALL.now,
-        afterwards: Callable[[int, Callable[[], None]], None] = lambda _, action: action(),
+        gathering: Gathering | None = None,
     ) -> None:
-        """``afterwards`` does something once the replicas have all updates of an object."""
-        self._afterwards = afterwards
+        self.gathering: Final = gathering or Gathering()
+        self._refused = 0
         self.cache: Final = cache
         self.names: Final = names
         self.now_ns: Final = now_ns
@@ -211,17 +214,31 @@ class Files:
         """Take note of attributes that the service gave (``asked``: when, by the cache's clock)."""
         if attributes is None:
             return
+        if self._refused != self.gathering.refused:
+            self._forget_refused()
         file = self._open.get(attributes.fileid)
         if file is not None:
+            if file.doubted:
+                file.attributes, file.removed, file.doubted = attributes, False, False
             if file.removed:
                 return
             if file.attributes is None or attributes.ctime >= file.attributes.ctime:
                 file.attributes = attributes
-                if self.is_here(attributes):
+                if file.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
                     file.catch_up()
         if attributes.type is ftype3.NF3DIR:
             self.names.saw(attributes, asked)
         self.cache.learn(attributes, asked)
+
+    def _forget_refused(self) -> None:
+        """A refused update takes ctimes back, so what it has left here would pass for newer than the truth."""
+        self._refused = self.gathering.refused
+        for obj in self.gathering.spared:
+            self.cache.forget(obj)
+            self.names.drop(obj)
+            self.forget_directory(obj)
+            if obj in self._open:
+                self._open[obj].doubted = True
 
     def check(self, status: nfsstat3, obj: int) -> None:
         """Raise StatusError unless a procedure on an object succeeded; nothing is kept of one that is no more."""
@@ -296,6 +313,11 @@ class Files:
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
             file.loaded = file.removed = True
+        file.doubted = False
+        self.detach(obj)
+
+    def detach(self, obj: int) -> None:
+        """Remove the contents of a removed file that is still open."""
         self._dispose(obj, self._contents.detach)
 
     def _dispose(self, obj: int, remove: Callable[[int], None]) -> None:
@@ -309,7 +331,7 @@ class Files:
                     "contents of removed object %x stay in the contents folder until qunfs fsck: %s", obj, error
                 )
 
-        self._afterwards(obj, attempt)
+        self.gathering.afterwards(obj, attempt)
 
     def directory_removed(self, attributes: fattr3) -> None:
         """A directory went away: programs may still be in it, or have it open, and look at it."""

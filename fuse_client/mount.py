@@ -98,6 +98,7 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with gathering(client, mode, contents, store.identity) as gathered:
+                await gathered.recover(service, store)
                 operations = QunfsOperations(
                     service,
                     store,

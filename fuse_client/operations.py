@@ -81,7 +81,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._capabilities = Capabilities(service)
         self._cache = AttributeCache(attr_timeout)
         names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
-        self._files = files = Files(contents, self._cache, names, afterwards=self._gathering.afterwards)
+        self._files = files = Files(contents, self._cache, names, gathering=self._gathering)
         self._directories = directories = Directories(service, files, names)
         self._last_lookup = LastLookup(self._cache.now)
         caches = CacheUpdates(files, directories)
