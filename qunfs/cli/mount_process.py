@@ -21,6 +21,7 @@ from qunfs.cli.mount_versions import FileVersions
 from qunfs.cli.output import log_to_standard_error, ways_out
 from qunfs.cli.suspects import as_suspect
 from qunfs.cli.throttle import QUIET_SECONDS, Throttle
+from qunfs.cli.unsent import REFUSED, source_naming
 from qunfs.cluster import FILE_NAME
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -93,12 +94,14 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request.options)
+    if "async" in request.options:
+        options = dataclasses.replace(options, fsname=source_naming(request.contents))
     mounted = False
     core = HoldingClient(request.cluster, request.client, REGISTRY)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         service = MetadataService(core, request.cluster.n, secrets.randbits)
         nursery.start_soon(_stop_on_signals, nursery.cancel_scope)
-        nursery.start_soon(_keep_record, request, core)
+        nursery.start_soon(_keep_record, request, core, lambda: core.holder.sender.refused)
         nursery.start_soon(_tell_counts, throttle)
         await _await_quorum(request, core, service, announce)
         for line in await ask_for_clocks(core):
@@ -142,7 +145,7 @@ async def _stop_on_signals(scope: trio.CancelScope) -> None:
             return
 
 
-async def _keep_record(request: MountRequest, core: "QuClient") -> None:
+async def _keep_record(request: MountRequest, core: "QuClient", refused: Callable[[], int] = lambda: 0) -> None:
     """Publish what operations wait for, whom the client suspects and its counters.
 
     The client logs the waiting itself.
@@ -159,7 +162,7 @@ async def _keep_record(request: MountRequest, core: "QuClient") -> None:
         now = dataclasses.replace(
             record,
             waiting=core.waiting(),
-            statistics=core.statistics(),
+            statistics={**core.statistics(), REFUSED: refused()},
             suspects=suspects,
             file_version=core.cluster.version,
             unreached=core.unreached(),

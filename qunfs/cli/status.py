@@ -49,6 +49,7 @@ def status(
     Exit codes: 0 told, whatever the state; 1 could not be told (one line says why), 2 wrong usage.
     """
     from qunfs import cluster, mounts
+    from qunfs.cli import unsent
     from qunfs.cli.asking import ask
     from qunfs.cli.clocks import complaints
     from qunfs.cli.disks import full_disks
@@ -100,7 +101,11 @@ def status(
                 "its log says what to do",
                 soft_wrap=True,
             )
-    for line in (*full_disks(loaded, replicas), *complaints(loaded, replicas)):
+    for line in (
+        *full_disks(loaded, replicas),
+        *complaints(loaded, replicas),
+        *unsent.complaints(loaded, records, abandoned),
+    ):
         out.print(line, soft_wrap=True)
     if behind:
         out.print(

@@ -26,10 +26,14 @@ def umount(
     Example:
       qunfs umount m
 
-    Exit codes: 0 unmounted, 1 not mounted, in use, or its process is still there, 2 wrong usage.
+    Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent,
+    2 wrong usage.
     """
     from qunfs import mounts
+    from qunfs.cli import unsent
+    from qunfs.protocol.model.errors import LocalError
 
+    folder = unsent.folder_named_at(mountpoint)
     status = Status()
     try:
         mounts.unmount(
@@ -40,3 +44,5 @@ def umount(
         )
     finally:
         status.clear()
+    if folder is not None and (left := unsent.left_in(folder)):
+        raise LocalError(f"{mountpoint}: unmounted, but {left}")
