@@ -1,0 +1,177 @@
+"""Real replicas and mounts for tests of delegations.  A mount's journal and counters show that it really holds one."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from itertools import count
+from pathlib import Path
+
+from fuse_client.journal import NAME, JournalFile
+from qunfs import cluster, mounts, processes
+from tests.fuse.conftest import REPOSITORY, is_mounted
+
+PATIENCE_S = 120.0
+HANG_S = 900.0
+ASKING = "attr_timeout=0,entry_timeout=0"
+
+_numbers = count()
+
+
+def qunfs(*words: str | Path, code: int = 0) -> str:
+    """What a command says, which must end with this exit code."""
+    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+    assert ended.returncode == code, ended.stdout + ended.stderr
+    return ended.stdout + ended.stderr
+
+
+def until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < end, "it never happened"
+        time.sleep(0.02)
+
+
+def fsync(path: Path) -> None:
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)
+
+
+def names(directory: Path) -> list[str]:
+    return sorted(os.listdir(directory))
+
+
+@contextlib.contextmanager
+def stopped(*pids: int) -> Iterator[None]:
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+class Mount:
+    """One client's mount, which can be started again.  ``lingers``: see tests/fuse/lingering.py."""
+
+    def __init__(self, made: cluster.Cluster, client: str, options: str, lingers: bool, contents: Path | None) -> None:
+        self.cluster, self.client, self._options, self._lingers = made, client, options, lingers
+        self.path = made.directory.parent / client
+        self.path.mkdir()
+        self.contents = contents or made.contents_directory(client)
+        self.journal = self.contents / NAME
+        self.log = self.path.with_suffix(".log")
+        self._home = self.path / client
+        self._spawn()
+
+    def _spawn(self) -> None:
+        program = ["tests.fuse.lingering", "qunfs"] if self._lingers else ["qunfs.cli.main"]
+        words = ["mount", self.cluster.directory, self.path, "--client", self.client, "--contents", self.contents]
+        words += ["--foreground", *(["-o", self._options] if self._options else [])]
+        environment = {**os.environ, "QUNFS_PURE": "1"} if self._lingers else None
+        with self.log.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", *program, *words], cwd=REPOSITORY, env=environment, stdout=log, stderr=log
+            )
+
+    def start(self) -> None:
+        """Be mounted, whatever has happened before."""
+        if self.process.poll() is not None:
+            self.kill()
+            self._spawn()
+        until(lambda: "ready\n" in self.log.read_text() or self.process.poll() is not None)
+        assert self.process.poll() is None, self.log.read_text()
+        self._home.mkdir(exist_ok=True)
+
+    def kill(self, detach: bool = True) -> None:
+        self.process.kill()
+        self.process.wait()
+        if detach and is_mounted(self.path):
+            mounts.detach(self.path, lazy=True)
+        assert "Traceback" not in self.log.read_text()
+
+    def umount(self, code: int = 0) -> str:
+        said = qunfs("umount", self.path, code=code)
+        self.process.wait(PATIENCE_S)
+        return said
+
+    def gathers(self) -> bool:
+        """Whether a change of a new file goes through the journal, which takes a lease."""
+        before = self._journalled()
+        with (self._home / f"probe{next(_numbers)}").open("x") as file:
+            os.fchmod(file.fileno(), 0o600)
+        return self._journalled() != before
+
+    def _journalled(self) -> bytes:
+        return self.journal.read_bytes() if self.journal.exists() else b""
+
+    def delegated(self) -> Path:
+        """A new directory that is delegated to this mount, and known to the replicas."""
+        self.start()
+        until(self.gathers)
+        made = self._home / f"d{next(_numbers)}"
+        made.mkdir()
+        made.chmod(0o777)
+        fsync(made)
+        return made
+
+    def view(self, path: Path) -> Path:
+        """What another mount has at a path."""
+        return self.path.joinpath(*path.relative_to(self.path.parent).parts[1:])
+
+    def unsent(self) -> int:
+        return len(JournalFile(self.contents).backlog().entries)
+
+    def counter(self, name: str) -> float:
+        """As last published."""
+        records = [record for record in mounts.records(self.cluster) if record.pid == self.process.pid]
+        return records[0].statistics.get(name, 0)
+
+    def contents_of(self, path: Path) -> Path:
+        obj = path.stat().st_ino
+        return self.contents / "data" / f"{obj & 0xFF:02x}" / f"{obj:016x}"
+
+
+class Site:
+    """A running cluster, and its mounts."""
+
+    def __init__(self, made: cluster.Cluster, endings: contextlib.ExitStack) -> None:
+        self.cluster, self._endings = made, endings
+        self.mounts: list[Mount] = []
+
+    def mount(self, options: str = "", lingers: bool = False, contents: Path | None = None) -> Mount:
+        """A mount of the next client."""
+        mount = Mount(self.cluster, self.cluster.clients[len(self.mounts)].name, options, lingers, contents)
+        self.mounts.append(mount)
+        self._endings.callback(mount.kill)
+        mount.start()
+        return mount
+
+    def without_quorum(self) -> contextlib.AbstractContextManager[None]:
+        return stopped(*[processes.replica_pid(self.cluster, server) for server in range(self.cluster.n)])
+
+
+@contextlib.contextmanager
+def running_site(clients: int) -> Iterator[Site]:
+    """Six replicas.  System calls that hang end with the mounts, and their test fails."""
+    with contextlib.ExitStack() as endings:
+        base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
+        base.chmod(0o755)
+        qunfs("init", base / "c", "-b", "1", "--clients", str(clients))
+        site = Site(cluster.load(base / "c"), endings)
+        endings.callback(processes.stop, site.cluster, range(site.cluster.n))
+        watchdog = threading.Timer(HANG_S, lambda: [mount.process.kill() for mount in site.mounts])
+        watchdog.start()
+        endings.callback(watchdog.cancel)
+        qunfs("up", base / "c", "--durability", "async")
+        yield site

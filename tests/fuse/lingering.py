@@ -1,0 +1,20 @@
+"""``python -m tests.fuse.lingering qunfs mount ...``: a mount whose gathered updates stay until somebody needs them.
+
+So a test need not hit the 30 ms in which they are unsent.  The mount also takes a new lease right after a recall, and
+publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
+"""
+
+import sys
+from unittest.mock import patch
+
+from qunfs.cli.main import main
+
+if __name__ == "__main__":
+    del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
+    with (
+        patch("qunfs.delegation.sender.GATHER_S", 3600.0),
+        patch("qunfs.delegation.tenure.PAUSE_FIRST_S", 0.0),
+        patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
+        patch("qunfs.cli.mount_process.RECORD_SECONDS", 0.1),
+    ):
+        main()
