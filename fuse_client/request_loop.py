@@ -6,13 +6,14 @@ has answered one can just as well read the next.  :func:`enable` gives pyfuse3 a
 same seam that its asyncio mode uses.
 
 A task that reads on keeps trio waiting.  It stops as soon as anything else can run, when the other descriptor (that of
-the connections to the replicas) has something, and at the latest after TURN_S.
+the connections to the replicas) has something that a task waits for, and at the latest after TURN_S.
 """
 
 import atexit
 import select
 import signal
 import time
+from collections.abc import Callable
 from types import SimpleNamespace, TracebackType
 from typing import Final
 
@@ -87,7 +88,9 @@ class Ticks:
 class RequestWait:
     """Waits for requests; ``other``: a descriptor that has precedence, if any."""
 
-    def __init__(self, other: int | None, ticks: Ticks | None = None) -> None:
+    def __init__(self, other: int | None, ticks: Ticks | None = None, serve_other: Callable[[], bool] = bool) -> None:
+        """``serve_other`` deals with that descriptor at once, and says False if that takes trio."""
+        self._serve_other = serve_other
         self._other = other
         self._ticks = ticks
         self._polls: dict[int, select.poll] = {}
@@ -117,11 +120,13 @@ class RequestWait:
         would have come: what was runnable still is, and trio need not be asked.
         """
         task = trio.lowlevel.current_task()
-        if time.monotonic() < self._turn_ends and (task is self._last or _nothing_else_to_do()):
+        while time.monotonic() < self._turn_ends and (task is self._last or _nothing_else_to_do()):
             self._last = task
             events = busy_polling.poll(self._poll_of(fd), IDLE_S, AWAKE_S)
             if len(events) == 1 and events[0] == (fd, select.POLLIN):
                 return
+            if (self._other, select.POLLIN) not in events or not self._serve_other():
+                break
         self._last = None
         await trio.lowlevel.wait_readable(fd)
         self._turn_ends = time.monotonic() + TURN_S
@@ -131,9 +136,9 @@ def _nothing_else_to_do() -> bool:
     return len(run_queue()) <= _NEXT_READER
 
 
-def enable(other: int | None) -> None:
+def enable(other: int | None, serve_other: Callable[[], bool] = bool) -> None:
     """Have pyfuse3 wait so from now on in this process; for the main thread."""
-    wait = RequestWait(other, Ticks())
+    wait = RequestWait(other, Ticks(), serve_other)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
         current_task=trio.lowlevel.current_task,

@@ -107,7 +107,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
             announce(NOTE, line)
-        fuse_client.request_loop.enable(core.fileno())
+        fuse_client.request_loop.enable(core.fileno(), core.take_replies)
         garbage_collection.collect_rarely()
 
         def on_ready() -> None:

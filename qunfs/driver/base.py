@@ -113,6 +113,7 @@ class Driver(ABC, Generic[M]):
         self._all_heard_of = trio.Event()
         self._sleeps_until: float | None = None
         """None while the pump is awake."""
+        self._sleep = trio.CancelScope()
         self._turn_ends = 0.0
         self._yield_fd: int | None = None
         self._asked_last = -1
@@ -174,6 +175,16 @@ class Driver(ABC, Generic[M]):
     def fileno(self) -> int:
         """Readable when a server has sent something."""
         return self._reactor.fileno()
+
+    def take_replies(self) -> bool:
+        """Handle what servers have sent without a pass through trio, if no task waits for them; whether it was so."""
+        if self._waiters:
+            return False
+        self._reactor.poll(0)
+        self._let_time_pass()
+        self._after_activity()
+        self._wake_pump()
+        return True
 
     def waiting(self, longer_than_s: float = WAIT_REPORT_S) -> str | None:
         """What operations have been waiting for longer than this, None when none has."""
@@ -319,12 +330,12 @@ class Driver(ABC, Generic[M]):
         return completion.result
 
     def _wake_pump(self) -> None:
-        """Have the pump reckon anew when it sleeps beyond what is due; when it is awake, it will before it sleeps."""
+        """Shorten the pump's sleep to what is due; when it is awake, it will look before it sleeps."""
         if self._sleeps_until is not None:
             due = self._client.next_tick()
             if due is not None and due < self._sleeps_until:
+                self._sleep.deadline -= self._sleeps_until - due  # a wake-up could be taken by whoever polls next
                 self._sleeps_until = due
-                self._reactor.wake()
 
     async def _pass_by_trio(self) -> None:
         """Let others run from time to time: a task can be taken for alone when others have not yet begun."""
@@ -411,7 +422,7 @@ class Driver(ABC, Generic[M]):
         redial = min((at for at, _ in self._redial.values()), default=now + _PUMP_MAX_S)
         wait = min(_PUMP_MAX_S, redial - now, (due - now) if due is not None else _PUMP_MAX_S)
         self._sleeps_until = now + wait
-        with trio.move_on_after(max(0.0, wait)):
+        with trio.move_on_at(trio.current_time() + wait) as self._sleep:
             await trio.lowlevel.wait_readable(self._reactor.fileno())
         self._sleeps_until = None
 

@@ -389,7 +389,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
     tree = Tree()
     methods = sorted(ARGUMENTS)
     for case in range(cases):
-        if case % 400 == 0:
+        if case % (12 * len(methods)) == 0:
             tree = Tree()
         method = methods[case % len(methods)]
         before = tree.all_rows() if method == "load.begin" else None  # the others need the root directory
@@ -414,7 +414,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
             tree.state = State(REGISTRY, before)
         elif execution.effective:
             tree.apply(changes)
-            if method == "load.put":  # nothing names these
+            if method == "load.put" or method.startswith("lease."):  # nothing names these
                 continue
             tree.ids = [*tree.ids, *(obj for obj in objects if obj not in tree.ids and obj != TOPOLOGY)][:40]
 
