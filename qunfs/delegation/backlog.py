@@ -10,13 +10,15 @@ from typing import Final, Protocol
 
 import msgpack
 
-from qunfs.protocol.client.group import Group
-from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.client.group import BYTES_MAX, Group
+from qunfs.protocol.model.operation import CHAIN, MEMBERS_MAX, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 
 _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
+_LOAD_OF_OBJECT: Final = 5
+"""A chain has room for 32 members, but only for seven objects beside its home."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """After so many new bytes the journal is written anew, without what is done."""
 
@@ -34,10 +36,11 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "fresh", "member", "since")
+    __slots__ = ("answer", "fresh", "load", "member", "since")
 
-    def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float) -> None:
+    def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
+        self.load = load
 
 
 class Backlog:
@@ -48,6 +51,8 @@ class Backlog:
         self._journal = journal
         self.entries: Final[deque[Entry]] = deque()
         self.added = self.done = 0
+        self.load = 0
+        """About how many chains this mount's entries will fill, times MEMBERS_MAX."""
         self.last_of: Final[dict[int, int]] = {}
         """By object the number of its last entry, while that is here."""
         self._sending: tuple[bytes, int, int] | None = None
@@ -68,6 +73,14 @@ class Backlog:
         else:
             self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
 
+    def load_of(self, member: Operation, n: int) -> int:
+        """What another update would add to :attr:`load`."""
+        if not self.entries or not _travel_together(self.entries[-1].member, member, n):
+            return MEMBERS_MAX
+        last = self.entries[-1].member.objects
+        others = len([obj for obj in member.objects if obj not in last])
+        return max(others * _LOAD_OF_OBJECT, 1 + 2 * MEMBERS_MAX * len(member.argument) // BYTES_MAX)
+
     def add(self, entry: Entry) -> bool:
         """Take an update, unless the journal cannot keep it."""
         if not self._record(_record_of(entry)):
@@ -78,6 +91,7 @@ class Backlog:
     def _enter(self, entry: Entry) -> None:
         self.entries.append(entry)
         self.added += 1
+        self.load += entry.load
         for obj in entry.member.objects:
             self.last_of[obj] = self.added
 
@@ -115,6 +129,7 @@ class Backlog:
         self._sending = None
         for _ in range(count):
             self.done += 1
+            self.load -= self.entries[0].load
             for obj in self.entries.popleft().member.objects:
                 if self.last_of[obj] == self.done:
                     del self.last_of[obj]

@@ -5,6 +5,7 @@ from typing import Final
 import msgpack
 
 from qunfs.objects.codes import NAME_MAX, nfsstat3
+from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 
@@ -51,3 +52,9 @@ def describe(member: Operation) -> str:
     argument = msgpack.unpackb(member.argument)
     names = [repr(field)[1:] for field in argument if type(field) is bytes] if member.method.startswith("dir.") else []
     return " ".join([member.method, *names, f"on object {member.home:x}"])
+
+
+def removed_by(answer: bytes) -> list[int]:
+    """The objects that have lost their last name according to an answer, if that is known."""
+    nodes = msgpack.unpackb(answer)[2] if answer else []
+    return [node[0] for node in nodes if unpack_attributes(node[2]).nlink == 0]

@@ -46,13 +46,15 @@ class Mode(Enum):
 class _Request:
     """Queries, or an update, for the replicas; without calls it only waits for the backlog."""
 
-    __slots__ = ("after", "began", "calls", "expected", "is_update", "may_follow", "ticket")
+    __slots__ = ("after", "began", "calls", "expected", "is_spoilt", "is_update", "may_follow", "ticket")
 
     def __init__(self, ticket: int, calls: list[Call], is_update: bool, after: int, began: float) -> None:
         self.ticket, self.calls, self.is_update, self.began = ticket, calls, is_update, began
         self.after = after
         """The entry of the backlog that must be done first."""
         self.may_follow = True
+        self.is_spoilt = False
+        """Whether its report may be outdated when it comes."""
         self.expected: list[tuple[int, Execution]] = []
         """For queries of copies that are no longer trusted: the place of the call, and what the copy says."""
 
@@ -143,6 +145,7 @@ class Holder(Client):
         if request is not None and request.is_update:
             self._count_busy(request.calls[0], -1)
             self._drop_copies(request.calls[0])
+            self._spoil_reports(request.calls[0].home)
         super().cancel(ticket, now)
 
     def take_output(self) -> Output:
@@ -209,7 +212,7 @@ class Holder(Client):
         if self._mode is not Mode.ASYNC and call.home not in self.deferred:
             return False
         has_room = len(self.backlog.entries) < BACKLOG_MAX and not self._context.shortage.prevents_growth(self.rpc.here)
-        return has_room and not call.everyone and self._knows(call)
+        return has_room and self.sender.has_time(self.tenure.opening_s) and not call.everyone and self._knows(call)
 
     def _gather(self, call: Call) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
@@ -221,7 +224,8 @@ class Holder(Client):
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
-        if run.code is not Code.OK or not self.backlog.add(Entry(member, call.fresh, run.answer, self._now)):
+        entry = Entry(member, call.fresh, run.answer, self._now, self.backlog.load_of(member, self._quorums.n))
+        if run.code is not Code.OK or not self.backlog.add(entry):
             return None
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
@@ -296,7 +300,7 @@ class Holder(Client):
             self._drop_copies(call)
             return completion
         answer, changes = split_report(completion.result)
-        if call.lease != self.tenure.lease:
+        if request.is_spoilt or call.lease != self.tenure.lease:
             self._drop_copies(call)
         elif changes is not None:
             self.tenure.used = self._now
@@ -320,6 +324,12 @@ class Holder(Client):
         """Nobody knows what an update has done to its objects."""
         for obj, _ in call.objects:
             self.tenure.copies.drop(obj)
+
+    def _spoil_reports(self, home: int) -> None:
+        """A cancelled update may still run in a group, behind a member whose report would make a new copy."""
+        for request in self._sent.values():
+            if request.is_update and request.calls[0].home == home:
+                request.is_spoilt = True
 
     # ---- what the holder does of its own accord
 

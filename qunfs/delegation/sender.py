@@ -6,15 +6,18 @@ from typing import Final
 import msgpack
 
 from qunfs.delegation.backlog import Backlog
-from qunfs.delegation.conflicts import describe, status_of, under_another_name
+from qunfs.delegation.conflicts import describe, removed_by, status_of, under_another_name
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError, NoRoom, QunfsError, WrongClock
+from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.operation import MEMBERS_MAX, Call, Operation
 from qunfs.protocol.replica.execution import digest_of
 
 GATHER_S: Final = 0.03
 """How long an update waits for others to travel with."""
 RETRY_S: Final = 1.0
+DRAIN_S: Final = LEASE_S / 2
+"""How long it may take to send the whole backlog.  After a recall, others do not wait much longer than a lease."""
 
 
 class Sender:
@@ -23,13 +26,17 @@ class Sender:
     def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
         self._backlog, self._session, self._n, self._tell = backlog, session, n, tell
         self._is_sending = False
-        self._retry_at = 0.0
+        self._retry_at = self._sent_at = self._chain_s = 0.0
         self.obstacle: QunfsError | None = None
         """Why the last attempt has to be repeated: full disks or a wrong clock, which somebody can mend."""
         self.refused = 0
         """How many acknowledged updates did not take effect as they were."""
         self.spared: Final[set[int]] = set()
-        """The objects of those that took no effect at all."""
+        """The objects of those that took no effect at all, and removed files to which others may have given a name."""
+
+    def has_time(self, guess_s: float) -> bool:
+        """Whether the backlog may grow, if each chain takes as long as the last one, or at first as is guessed."""
+        return self._backlog.load * (self._chain_s or guess_s) < DRAIN_S * MEMBERS_MAX
 
     def due(self, is_awaited: bool) -> float | None:
         """When to send the next chain."""
@@ -45,12 +52,12 @@ class Sender:
         call = self._backlog.chain(self._session, self._n)
         if call is None:
             self._put_off(LocalError("the journal in the contents folder cannot be written: see to its disk"), now)
-        self._is_sending = call is not None
+        self._is_sending, self._sent_at = call is not None, now
         return call
 
     def ended(self, call: Call, completion: Completion, now: float) -> bool:
         """Take in the outcome of a chain; whether replicas have answered as the holder did."""
-        self._is_sending = False
+        self._is_sending, self._chain_s = False, now - self._sent_at
         backlog, error = self._backlog, completion.error
         if isinstance(error, NoRoom | WrongClock):
             if isinstance(error, NoRoom):  # its sequence number is void
@@ -64,10 +71,14 @@ class Sender:
             backlog.finish(len(call.members))
             return False
         count, digest, refusal = msgpack.unpackb(completion.result)
+        answers = [backlog.entries[place].answer for place in range(count)]
+        agrees: bool = digest == digest_of(answers)
+        if not agrees:
+            for answer in answers:
+                self.spared.update(removed_by(answer))
         if count < len(call.members):
             self._stopped_at(count, refusal)
             return False
-        agrees: bool = digest == digest_of([backlog.entries[place].answer for place in range(count)])
         backlog.finish(count)
         return agrees
 

@@ -45,6 +45,8 @@ class Tenure:
         self.owed = b""
         """The lease from its opening until it is given back."""
         self.used = 0.0
+        self.opening_s = 0.0
+        """How long it took to open the lease."""
         self._credentials = Credentials(0, 0)
         self._checked, self._checked_ns = 0.0, 0
         self._updates = 0
@@ -76,7 +78,7 @@ class Tenure:
         context.counters["leases"] += 1
         context.passes.add(lease)
         self.lease = self.owed = lease
-        self.used = asked
+        self.used, self.opening_s = asked, context.now() - asked
         while self.lease and not self._is_idle():
             self._renew(asked, asked_ns)
             yield Pause(CHECK_S)

@@ -62,7 +62,7 @@ _BAD_ARGUMENT: Final = Execution(Code.BAD_ARGUMENT, b"", effective=False)
 _NOTHING_EARLIER: Final[Earlier] = {}
 _DIGEST_BYTES: Final = 16
 _GROUP_ANSWER_MAX: Final = 64 * 1024
-"""Members are refused once the answers, which replicas store, are this long; those of a correct client stay below."""
+"""Once the answers, which replicas store, are this long, reports are empty: the holder drops those copies."""
 _ANSWER_MAX: Final = DEFAULT_LIMITS.answer_bytes_max
 _unpack: Final = msgpack.unpackb
 
@@ -144,7 +144,10 @@ def _run_group(registry: Registry | None, members: tuple[Operation, ...], views:
     results: list[tuple[int, bytes]] = []
     effective, size = False, 0
     for member in members:
-        run = _run_member(registry, member, views, True) if size < _GROUP_ANSWER_MAX else _BAD_ARGUMENT
+        reports = size < _GROUP_ANSWER_MAX
+        run = _run_member(registry, member, views, reports)
+        if not reports and run.effective and member.lease:
+            run = Execution(_OK, with_report(run.answer, member.lease, {}, _NOTHING_EARLIER), True)
         results.append((int(run.code), run.answer))
         effective, size = effective or run.effective, size + len(run.answer)
     return Execution(_OK if effective else _FAILED, pack(results), effective)

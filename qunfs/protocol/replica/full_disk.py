@@ -4,6 +4,7 @@ from typing import Final
 
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, ObjectHistorySet
+from qunfs.protocol.model.lease import RECALL
 from qunfs.protocol.model.operation import VOID, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.admission import ANY_OBJECT, RepairRate
@@ -26,7 +27,7 @@ class DiskRationing:
         operation = request.operation
         if operation is not None and registry.grows(operation):
             return False
-        may_be_new = operation is None or operation.method == VOID
+        may_be_new = operation is None or operation.method in (VOID, RECALL)  # a mark may name a made-up lease
         if not may_be_new and not all(self._exists(store, view) for view in request.views):
             return False
         is_new = any(_is_new_here(store, view.obj) for view in request.views)  # even a barrier leaves a record

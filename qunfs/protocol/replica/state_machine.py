@@ -91,6 +91,8 @@ from qunfs.protocol.store.interface import Redo, StoreView
 
 _ANSWERS_KEPT: Final = 2_048
 """Answers of accepted updates remembered for late repeats, beside those stored with the versions."""
+_KEPT_ANSWER_BYTES_MAX: Final = 8 * 1024
+"""Any client can ask for long reports.  The home's duplicate cache answers a late repeat of those."""
 _MADE_UP_COST: Final = 100.0
 """A record that nobody vouches for counts as this many adoptions: every server has been asked about it."""
 _DEBT_S: Final = 60.0
@@ -495,7 +497,8 @@ class Replica:
         candidate = made.candidate
         histories = accept(self.store, own, candidate, made.follows, redo, answer)
         self.counters["adopted" if adopted else _COUNTED[candidate.kind]] += 1
-        self._answers.put(candidate.wire, answer)
+        if len(answer) <= _KEPT_ANSWER_BYTES_MAX:
+            self._answers.put(candidate.wire, answer)
         shown = self._shown(candidate.objects, histories)
         return new_tuple(UpdateReply, (_ACCEPTED, _OK, answer, shown, ()))
 

@@ -1,0 +1,184 @@
+"""The rules of docs/delegations.md, "Gathering"."""
+
+import pytest
+
+from qunfs.delegation.holder import Mode
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import LocalError, NoRoom, WrongClock
+from tests.delegation.calls import (
+    DIR,
+    FILE,
+    NEIGHBOUR,
+    NEW,
+    USER,
+    by,
+    chmod,
+    create,
+    file,
+    link,
+    lookup,
+    mkdir,
+    remove,
+    stat,
+)
+from tests.delegation.stage import Actor, Stage
+
+
+@pytest.fixture
+def holder(stage: Stage) -> Actor:
+    return stage.holder(Mode.ASYNC)
+
+
+def test_by_default_only_open_files_are_gathered(stage: Stage) -> None:
+    holder = stage.holder()
+    holder.client.deferred.append(FILE)
+    assert holder.knows(chmod(FILE, 0o600))
+    assert not holder.knows(create(DIR, b"new"))
+
+
+def test_what_the_journal_refuses_is_not_gathered(holder: Actor) -> None:
+    holder.journal.fails = lambda _: True
+    assert not holder.knows(chmod(FILE, 0o600))
+
+
+def test_gathered_updates_leave_together_and_in_order(stage: Stage, holder: Actor) -> None:
+    chains = holder.counters["chains"]
+    assert all(holder.knows(chmod(FILE, mode)) for mode in (0o600, 0o640, 0o644))
+    stage.wait(0.02)
+    assert stage.other.mode_of(FILE) == 0o777
+    stage.wait(0.02)
+    assert stage.other.mode_of(FILE) == 0o644
+    assert holder.counters["chains"] == chains + 1
+    assert holder.lease
+
+
+def test_the_backlog_is_bounded(holder: Actor) -> None:
+    assert sum(holder.knows(chmod(FILE, 0o600)) for _ in range(260)) == 256
+
+
+@pytest.mark.parametrize(("round_trip_s", "users"), [(0.02, (USER, NEIGHBOUR)), (0.1, (USER, USER))])
+def test_a_distant_holder_gathers_no_more_than_it_can_send(stage: Stage, round_trip_s: float, users: tuple) -> None:
+    holder = Actor(stage, 1, Mode.ASYNC)
+    holder.request_s = round_trip_s
+    holder.get_busy()
+    holder.do(by(NEIGHBOUR, mkdir(ROOT, b"dir", DIR)))
+    count = 0
+    while holder.knows(by(users[count % 2], create(DIR, b"%d" % count, file(count)))):
+        count += 1
+    assert count > 16
+    assert stage.other.do(create(DIR, b"%d" % (count - 1))).status is nfsstat3.NFS3ERR_EXIST
+
+
+def test_nothing_is_gathered_while_disks_are_full(stage: Stage, holder: Actor) -> None:
+    stage.set_room(Room.SHORT)
+    with pytest.raises(NoRoom):
+        holder.do(create(DIR, b"new"))
+
+
+def test_no_update_overtakes_the_backlog(stage: Stage, holder: Actor) -> None:
+    holder.do(chmod(FILE, 0o600))
+    holder.do(create(ROOT, b"new"))
+    assert stage.other.mode_of(FILE) == 0o600
+
+
+def test_a_query_waits_for_its_objects(holder: Actor) -> None:
+    holder.do(remove(DIR, b"file", FILE))
+    assert not holder.do(stat(FILE)).ok
+
+
+def test_a_lookup_brings_no_outdated_attributes(holder: Actor) -> None:
+    holder.do(chmod(DIR, 0o700))
+    assert holder.end(holder.begin(lookup(ROOT, b"dir"))).result[0].followed is None
+
+
+@pytest.mark.parametrize("killed_after_s", [0.0, 0.0301, 0.0307, 0.05])
+def test_the_next_mount_sends_the_rest_once(stage: Stage, holder: Actor, killed_after_s: float) -> None:
+    holder.do(link(FILE, DIR, b"second"))
+    stage.wait(killed_after_s)
+    successor = holder.restart()
+    assert successor.do(stat(FILE)).attributes(FILE).nlink == 2
+    assert not successor.log
+
+
+def test_a_full_journal_repeats_nothing(holder: Actor) -> None:
+    holder.do(link(FILE, DIR, b"second"))
+    holder.journal.fails = bool
+    assert holder.flush().error is None
+    assert holder.restart().do(stat(FILE)).attributes(FILE).nlink == 2
+
+
+def test_a_broken_journal_holds_the_backlog_up(stage: Stage, holder: Actor) -> None:
+    holder.do(chmod(FILE, 0o600))
+    holder.journal.fails = lambda _: True
+    assert isinstance(holder.flush().error, LocalError)
+    holder.journal.fails = lambda _: False
+    stage.wait(1.1)
+    assert stage.other.mode_of(FILE) == 0o600
+
+
+def test_other_answers_end_the_lease(stage: Stage, holder: Actor) -> None:
+    stage.other.client._context.passes.add(holder.lease)
+    stage.other.do(create(DIR, b"new"))
+    holder.do(chmod(DIR, 0o700))
+    holder.flush()
+    assert not holder.lease
+
+
+def test_both_files_of_one_name_are_kept(stage: Stage, holder: Actor) -> None:
+    holder.do(create(DIR, b"new"))
+    holder.do(chmod(NEW, 0o600))
+    holder.is_stopped = True
+    assert stage.other.do(create(DIR, b"new", file(1))).ok
+    successor = holder.restart()
+    assert successor.do(lookup(DIR, b"new.conflict-%x" % NEW)).ok
+    assert successor.mode_of(NEW) == 0o600
+    assert len(successor.log) == successor.client.sender.refused == 1
+
+
+def test_a_refused_removal_is_told_and_spares_the_contents(stage: Stage, holder: Actor) -> None:
+    holder.do(remove(DIR, b"file", FILE))
+    holder.do(chmod(DIR, 0o550))
+    holder.is_stopped = True
+    stage.other.do(chmod(DIR, 0o500))
+    successor, deleted = holder.restart(), []
+    successor.client.afterwards(FILE, lambda: deleted.append(FILE))
+    assert successor.mode_of(DIR) == 0o550
+    assert len(successor.log) == successor.client.sender.refused == 1
+    assert not deleted
+
+
+def test_contents_go_after_the_removal(holder: Actor) -> None:
+    deleted = []
+    holder.do(remove(DIR, b"file", FILE))
+    holder.client.afterwards(FILE, lambda: deleted.append(FILE))
+    assert not deleted
+    holder.flush()
+    assert deleted
+
+
+@pytest.mark.parametrize(("room", "skew_s", "error"), [(Room.LOW, 0, NoRoom), (Room.ENOUGH, 3600, WrongClock)])
+def test_a_stopped_chain_is_tried_again(stage: Stage, holder: Actor, room: Room, skew_s: int, error: type) -> None:
+    holder.do(create(DIR, b"new"))
+    stage.set_room(room)
+    holder.skew_s = skew_s
+    assert isinstance(holder.flush().error, error)
+    stage.set_room(Room.ENOUGH)
+    holder.skew_s = 0
+    stage.wait(1.1)
+    assert stage.other.do(lookup(DIR, b"new")).ok
+
+
+@pytest.mark.parametrize("next_name", [b"free", b"second"])
+def test_contents_stay_if_the_file_has_got_another_name(stage: Stage, holder: Actor, next_name: bytes) -> None:
+    deleted = []
+    assert holder.do(remove(DIR, b"file", FILE)).attributes(FILE).nlink == 0
+    holder.client.afterwards(FILE, lambda: deleted.append(FILE))
+    holder.do(create(DIR, next_name))
+    holder.is_stopped = True
+    assert stage.other.do(link(FILE, DIR, b"second")).ok
+    holder.is_stopped = False
+    holder.flush()
+    assert holder.do(stat(FILE)).attributes(FILE).nlink == 1
+    assert not deleted
