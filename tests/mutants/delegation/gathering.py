@@ -1,0 +1,124 @@
+"""Broken rules of gathering, by their numbers."""
+
+from qunfs.delegation import conflicts, holder
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.sender import Sender
+from qunfs.delegation.tenure import Tenure
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.disk_space import Shortage
+from qunfs.protocol.model.errors import OperationRefused
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+WHERE = "docs/delegations.md, gathering"
+TESTS = "tests/delegation/test_gathering.py"
+
+
+@mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_gathered")
+def always_async() -> None:
+    """Names are acknowledged before they are sent."""
+    wrap(Holder._may_gather, lambda real, self, call: real(Altered(self, _mode=Mode.ASYNC), call))
+
+
+@mutant("1: gathered updates are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
+def updates_not_journalled() -> None:
+    """A killed mount loses what it has acknowledged."""
+    returns(Backlog._record, True, inside=Backlog.add)
+
+
+@mutant("2: they leave after 30 ms", WHERE, f"{TESTS}::test_gathered_updates_leave_together_and_in_order")
+def chains_only_on_demand() -> None:
+    """Gathered updates stay until somebody waits for them."""
+    wrap(Sender.due, lambda real, self, is_awaited: real(self, True) if is_awaited else None)
+
+
+@mutant("2: at most 256", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
+def gathering_unbounded() -> None:
+    """Any number of updates are outstanding."""
+    holder.BACKLOG_MAX = 1 << 30
+
+
+@mutant(
+    "2: no more than can be sent in time", WHERE, f"{TESTS}::test_a_distant_holder_gathers_no_more_than_it_can_send"
+)
+def backlog_outlasts_the_lease() -> None:
+    """A healthy holder is overtaken on a slow network."""
+    returns(Sender.has_time, True)
+
+
+@mutant("2: none while disks are full", WHERE, f"{TESTS}::test_nothing_is_gathered_while_disks_are_full")
+def gathering_on_full_disks() -> None:
+    """Updates are acknowledged for which there is no room."""
+    returns(Shortage.prevents_growth, False, inside=Holder._may_gather)
+
+
+@mutant("3: updates wait for the backlog", WHERE, f"{TESTS}::test_no_update_overtakes_the_backlog")
+def updates_overtake_the_backlog() -> None:
+    """Replicas get updates out of order."""
+    wrap(Holder._must_wait, lambda real, self, request: not request.is_update and real(self, request))
+
+
+@mutant("3: queries wait for their objects", WHERE, f"{TESTS}::test_a_query_waits_for_its_objects")
+def queries_overtake_the_backlog() -> None:
+    """A mount misses its own updates."""
+    returns(Holder._last_entry_on, 0)
+
+
+@mutant("3: queries wait for their objects", WHERE, f"{TESTS}::test_a_lookup_brings_no_outdated_attributes")
+def lookups_follow_past_the_backlog() -> None:
+    """A lookup brings attributes that lack gathered updates."""
+    replace(holder._without_followed, lambda completion: completion)
+
+
+@mutant("4: the same chain again", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
+def chains_replayed_as_new() -> None:
+    """The next mount sends a chain in another session."""
+    wrap(Backlog._same_chain, lambda real, self, session, *rest: real(self, session[::-1], *rest))
+
+
+@mutant("4: no chain without a note", WHERE, f"{TESTS}::test_a_full_journal_repeats_nothing")
+def full_journal_kept() -> None:
+    """The journal keeps updates that were sent without a note."""
+    returns(Backlog._do_without_journal, True)
+
+
+@mutant("5: other answers end the lease", WHERE, f"{TESTS}::test_other_answers_end_the_lease")
+def digests_ignored() -> None:
+    """Copies serve on although replicas disagree."""
+    returns(Tenure.end, None, inside=Holder._chain_ended)
+
+
+@mutant("6: both files are kept", WHERE, f"{TESTS}::test_both_files_of_one_name_are_kept")
+def conflicting_files_dropped() -> None:
+    """A file whose name is taken is lost."""
+    returns(conflicts.under_another_name, None)
+
+
+@mutant("6: refusals are told", WHERE, f"{TESTS}::test_a_refused_removal_is_told_and_spares_the_contents")
+def updates_dropped_silently() -> None:
+    """Nobody hears of a refusal."""
+    returns(Sender._lose, None)
+
+
+@mutant("7: contents go after the removal", WHERE, f"{TESTS}::test_contents_go_after_the_removal")
+def contents_deleted_at_once() -> None:
+    """Contents go while replicas still have the name."""
+    replace(Holder.afterwards, lambda self, obj, action: action())
+
+
+@mutant("8: a stopped chain is tried again", WHERE, f"{TESTS}::test_a_stopped_chain_is_tried_again")
+def stopped_chains_dropped() -> None:
+    """Full disks and wrong clocks lose updates."""
+
+    def for_good(real, self, call, done, now):
+        return real(self, call, Completion(done.ticket, done.result, done.error and OperationRefused()), now)
+
+    wrap(Sender.ended, for_good)
+
+
+@mutant("7: contents stay if answers differ", WHERE, f"{TESTS}::test_contents_stay_if_the_file_has_got_another_name")
+def contents_of_linked_files_deleted() -> None:
+    """The holder believes its own count of a file's names."""
+    returns(conflicts.removed_by, [])

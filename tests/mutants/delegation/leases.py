@@ -1,0 +1,86 @@
+"""Broken rules of leases, by their numbers."""
+
+from qunfs.delegation import tenure
+from qunfs.delegation.copies import Copies
+from qunfs.delegation.holder import Holder
+from qunfs.delegation.tenure import Tenure
+from qunfs.objects import lease as lease_object
+from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.replica import admission
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/delegations.md, leases"
+TESTS = "tests/delegation/test_leases.py"
+
+
+@mutant("1: only its client returns a lease", WHERE, f"{TESTS}::test_only_its_client_returns_a_lease")
+def leases_of_others_admitted() -> None:
+    """A client may show any lease."""
+    returns(admission.lease_refusal, None)
+
+
+@mutant("1: only its client returns a lease", WHERE, f"{TESTS}::test_only_its_client_returns_a_lease")
+def any_lease_object_is_ones_own() -> None:
+    """A lease opens and returns those of other lease objects."""
+    replace(lease_object._own, lambda views, context: views[context.objects[0]])
+
+
+@mutant("2: a lease after 16 updates", WHERE, f"{TESTS}::test_a_lease_comes_after_16_updates")
+def lease_at_once() -> None:
+    """The first update opens a lease."""
+    tenure.UPDATES_BEFORE = 1
+
+
+@mutant("2: the last lease is recalled first", WHERE, f"{TESTS}::test_a_twin_waits_for_the_last_lease")
+def last_lease_not_recalled() -> None:
+    """A lease is opened while its predecessor is in use."""
+    returns(Recalls.wait_for, (), inside=Tenure.hold)
+
+
+@mutant("3: a lease counts from the query", WHERE, f"{TESTS}::test_a_late_answer_does_not_prolong_a_lease")
+def lease_counts_from_the_answer() -> None:
+    """A late answer prolongs a lease."""
+    wrap(Tenure._renew, lambda real, self, *_: real(self, self._context.now(), self._context.wall_ns()))
+
+
+@mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")
+def lease_ignores_the_wall_clock() -> None:
+    """A lease outlasts a suspend."""
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, 0))
+
+
+@mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")
+def lease_ignores_the_monotonic_clock() -> None:
+    """Setting the clock back prolongs a lease."""
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, 0.0, wall_ns))
+
+
+@mutant("4: a recall ends the lease", WHERE, f"{TESTS}::test_a_recalled_lease_is_returned")
+def recalls_unnoticed() -> None:
+    """A recalled lease is renewed."""
+    returns(tenure._is_open, True)
+
+
+@mutant("4: all copies are dropped", WHERE, f"{TESTS}::test_no_copy_outlives_its_lease")
+def copies_outlive_their_lease() -> None:
+    """Old copies serve under the next lease."""
+    returns(Copies.clear, None)
+
+
+@mutant("4: the backlog is sent first", WHERE, f"{TESTS}::test_the_backlog_leaves_before_the_lease")
+def lease_returned_before_the_backlog() -> None:
+    """Others go ahead of acknowledged updates."""
+    replace(Holder._may_give_back, lambda self: not self.tenure.lease)
+
+
+@mutant("4: an idle lease is returned", WHERE, f"{TESTS}::test_an_idle_lease_is_returned")
+def idle_leases_kept() -> None:
+    """An idle mount queries for ever."""
+    returns(Tenure._is_idle, False)
+
+
+@mutant("5: a pause after a recall", WHERE, f"{TESTS}::test_pauses_after_recalls_double")
+def no_pause_after_a_recall() -> None:
+    """A new lease follows at once."""
+    returns(Tenure.pause, None)

@@ -1,0 +1,101 @@
+"""Broken rules of marks, by their numbers."""
+
+from qunfs.delegation import holder
+from qunfs.delegation.holder import Holder
+from qunfs.objects import lease as lease_object
+from qunfs.objects import permissions
+from qunfs.objects.invocation import Invocation
+from qunfs.protocol.model import lease
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.replica import execution, marks
+from qunfs.protocol.replica.execution import Execution
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+WHERE = "docs/delegations.md, marks"
+TESTS = "tests/delegation/test_marks.py"
+
+
+@mutant("1: new objects are marked", WHERE, f"{TESTS}::test_what_a_holder_creates_is_delegated")
+def new_objects_unmarked() -> None:
+    """What a holder creates is not delegated."""
+    wrap(Invocation.fresh, lambda real, self, *rest: real(Altered(self, lease=b""), *rest))
+
+
+@mutant("2: taken after 8 changes", WHERE, f"{TESTS}::test_an_object_is_taken_after_8_changes")
+def objects_taken_early() -> None:
+    """Two changes are enough."""
+    holder.TAKE_AFTER = 2
+
+
+@mutant("2: taking needs permission", WHERE, f"{TESTS}::test_taking_needs_permission")
+def anybody_takes() -> None:
+    """Taking reveals rows that the user may not read."""
+    returns(permissions.require, None, inside=lease_object.take)
+
+
+@mutant("2: the rows must fit", WHERE, f"{TESTS}::test_a_large_object_is_not_taken")
+def large_objects_taken() -> None:
+    """Replicas store answers of any length."""
+    lease_object.TAKEN_BYTES_MAX = 1 << 30
+
+
+@mutant("3: an update needs a pass", WHERE, f"{TESTS}::test_which_pass_is_good")
+def marks_ignored() -> None:
+    """Nobody is told DELEGATED."""
+    returns(marks.in_the_way, b"")
+
+
+@mutant("3: an update needs a pass", WHERE, f"{TESTS}::test_which_pass_is_good")
+def old_passes_last() -> None:
+    """A pass is good for later leases too."""
+    replace(lease.covers, lambda passes, mark: mark[:8] in passes)
+
+
+@mutant("4: reports have what changed", WHERE, f"{TESTS}::test_reports_keep_copies_current")
+def reports_lack_removals() -> None:
+    """Deleted rows stay in the copy."""
+    wrap(marks._written, lambda real, *args: {key: row for key, row in real(*args).items() if row is not None})
+
+
+@mutant("4: an unknown outcome drops copies", WHERE, f"{TESTS}::test_a_cancelled_update_drops_its_copies")
+def copies_survive_cancellation() -> None:
+    """A cancelled update is taken to have had no effect."""
+    returns(Holder._drop_copies, None)
+
+
+@mutant("4: an unknown outcome drops copies", WHERE, f"{TESTS}::test_a_cancelled_member_spoils_what_its_group_takes")
+def cancelled_members_forgotten() -> None:
+    """A report makes a copy that lacks a cancelled member of its group."""
+    returns(Holder._spoil_reports, None)
+
+
+@mutant("5: changes of others are flagged", WHERE, f"{TESTS}::test_a_disturbed_object_is_not_reported")
+def disturbance_unflagged() -> None:
+    """Reports confirm an outdated copy."""
+    returns(marks.note_disturbance, None)
+
+
+@mutant("5: a flagged mark stays", WHERE, f"{TESTS}::test_a_disturbed_object_is_still_recalled")
+def flagged_marks_ignored() -> None:
+    """One forged pass lets correct clients skip the recall."""
+
+    def unflagged(real, update, views):
+        return real(
+            update,
+            {obj: view for obj, view in views.items() if len(view.get(lease.MARK_KEY) or b"") == lease.LEASE_BYTES},
+        )
+
+    wrap(marks.in_the_way, unflagged)
+
+
+@mutant("6: queries ignore marks", WHERE, f"{TESTS}::test_readers_do_not_recall")
+def marks_stop_queries() -> None:
+    """Readers are told DELEGATED."""
+
+    def heeding(real, method, query, views):
+        leases = marks.in_the_way(query, views)
+        return Execution(Code.DELEGATED, leases, False) if leases else real(method, query, views)
+
+    wrap(execution.run_query, heeding)

@@ -1,0 +1,41 @@
+"""Broken rules of recalls, by their numbers."""
+
+from qunfs.protocol.client import recall
+from qunfs.protocol.client.passes import Passes
+from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.model import lease
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns
+
+WHERE = "docs/delegations.md, recalls"
+TESTS = "tests/delegation/test_recalls.py"
+
+
+@mutant("1: wait for 2.2 s", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")
+def no_margin_for_clock_rates() -> None:
+    """The wait is only as long as the lease."""
+    recall.WAIT_S = lease.LEASE_S
+
+
+@mutant("1: wait from the recall on", WHERE, f"{TESTS}::test_the_wait_begins_when_the_recall_is_complete")
+def recalls_not_waited_for() -> None:
+    """A recall earns a pass at once."""
+    replace(recall._end_of, lambda recalled_at: recalled_at)
+
+
+@mutant("1: waiting earns a pass", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")
+def passes_forgotten() -> None:
+    """Every update waits for a dead holder."""
+    returns(Passes.add, None, inside=Recalls._recall)
+
+
+@mutant("2: patience is bounded", WHERE, f"{TESTS}::test_patience_with_a_hoarder_ends")
+def endless_patience() -> None:
+    """Every lease of a hoarder is waited for."""
+    returns(Passes.has_patience, True)
+
+
+@mutant("3: four rounds at most", WHERE, f"{TESTS}::test_ever_new_leases_do_not_starve_an_update")
+def endless_recalls() -> None:
+    """New leases hold an update up for ever."""
+    returns(Recalls._has_had_enough, False)
