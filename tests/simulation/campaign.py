@@ -29,18 +29,21 @@ SHOWN_EVERY_S: Final = 5.0
 def in_turn(first: int) -> Iterator[Plan]:
     """Plans from the first seed on, without end: each seed with every general workload in both modes.
 
-    These have the smallest configuration, and one of the others, each in its turn.  Then servers lose their disks.
+    These have the smallest configuration, and one of the others, each in its turn.  Then servers lose their disks,
+    and mounts hold delegations.
     Some seeds have snapshots too, and some a siege, with another b or in another mode than the last.
     """
     sieges = itertools.cycle(_sieges())
     others = itertools.cycle([*FAULTS[1:], *MORE_FAULTS])
     disks = itertools.cycle(_disks())
+    delegations = itertools.cycle(_delegations())
     for seed in itertools.count(first):
         for faults in (FAULTS[0], next(others)):
             yield from [replace(plan, seed=seed) for plan in _general([faults])]
         if seed % SNAPSHOTS_EVERY == 0:
             yield Plan(seed, workload="snapshots")
         yield replace(next(disks), seed=seed)
+        yield replace(next(delegations), seed=seed)
         if seed % SIEGE_EVERY == 0:
             yield replace(next(sieges), seed=seed)
 
@@ -53,13 +56,17 @@ def _disks() -> list[Plan]:
     return [Plan(0, *each, workload="disks") for each in (*FAULTS, *MORE_FAULTS)]
 
 
+def _delegations() -> list[Plan]:
+    return [Plan(0, b, workload="delegations") for b in (1, 2, 3)]
+
+
 def _sieges() -> list[Plan]:
     return [Plan(0, b, mode=mode, workload="siege") for b in BESIEGED for mode in MODES]
 
 
 def _kinds() -> list[Plan]:
     """One plan of each kind, in the order of the table."""
-    return [*_general([*FAULTS, *MORE_FAULTS]), Plan(0, workload="snapshots"), *_disks(), *_sieges()]
+    return [*_general([*FAULTS, *MORE_FAULTS]), Plan(0, workload="snapshots"), *_disks(), *_delegations(), *_sieges()]
 
 
 def until(plans: Iterable[Plan], deadline: float) -> Iterator[Plan]:

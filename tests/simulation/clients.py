@@ -19,12 +19,18 @@ if TYPE_CHECKING:
 CREDENTIALS: Final = Credentials(1000, 1000)
 REDIAL_FIRST_S: Final = 0.05
 REDIAL_MAX_S: Final = 1.0
+CROWD: Final = 6
+"""Loops of a client whose updates are to queue up and form groups."""
 ISOLATED_ROUNDS_MAX: Final = 80
 """Round trips that an isolated client may need per operation and object; runs of the rules' model stay below 40."""
 
 
 class ClientNode:
     """One client process; ``index`` is its principal, and a restart makes another process of the same principal."""
+
+    MACHINE: type[Client] = Client
+    BUFFERS: tuple[int, ...] = (1, 2, 100)
+    """For how many operations it may have buffers."""
 
     def __init__(self, world: "World", index: int, incarnation: int, loops: int, read_only: bool = False) -> None:
         self.world, self.read_only = world, read_only
@@ -35,13 +41,13 @@ class ClientNode:
         self._loops = loops
         self.up = True
         self.skew_s = self.chance.uniform(-2.0, 2.0)
-        self.client = Client(
+        self.client = self.MACHINE(
             Identity(index, self.chance.randbytes(16)),
             world.quorums,
             world.registry,
             self.chance.random,
             world.limits,
-            buffers=world.quorums.n * self.chance.choice((1, 2, 100)),
+            buffers=world.quorums.n * (CROWD if loops == CROWD else self.chance.choice(self.BUFFERS)),
         )
         self._links: dict[int, Link] = {}
         self._redial_wait: dict[int, float] = {}
@@ -51,6 +57,14 @@ class ClientNode:
         """Round trips that it might need, alone, for all that it has ever asked for and is not waiting for any more."""
         self._tick_at: float | None = None
         self.done = 0
+
+    def now(self) -> float:
+        """Its monotonic clock."""
+        return self.world.clock.now
+
+    def wall_ns(self) -> int:
+        """Its wall clock."""
+        return self.world.clock.wall_ns(self.skew_s)
 
     def start(self) -> None:
         """Dial every server and begin working."""
@@ -101,7 +115,7 @@ class ClientNode:
             return
         self._redial_wait.pop(server, None)
         self._links[server] = self.world.network.connect(self, node)
-        self.client.connected(server, self.world.clock.now)
+        self.client.connected(server, self.now())
         self._settle()
 
     def on_broken(self, link: Link) -> None:
@@ -109,7 +123,7 @@ class ClientNode:
         if not self.up or self._links.get(server) is not link:
             return
         del self._links[server]
-        self.client.disconnected(server, self.world.clock.now)
+        self.client.disconnected(server, self.now())
         self.world.clock.after(REDIAL_FIRST_S * self.chance.random(), lambda: self._dial(server))
         self._settle()
 
@@ -117,9 +131,9 @@ class ClientNode:
         server = link.called.address.index
         if not self.up or self._links.get(server) is not link:
             return
-        self.client.wall_ns = self.world.clock.wall_ns(self.skew_s)
+        self.client.wall_ns = self.wall_ns()
         try:
-            self.client.receive(server, payload, self.world.clock.now)
+            self.client.receive(server, payload, self.now())
         except MalformedMessage as error:
             if not self.world.may_misbehave(link.called.address):
                 raise Violation(f"{self.address} takes a correct reply of s{server} for malformed: {error}") from error
@@ -148,16 +162,16 @@ class ClientNode:
         due = self.client.next_tick()
         if due is not None and (self._tick_at is None or due < self._tick_at):
             self._tick_at = due
-            self.world.clock.after(due - self.world.clock.now, self._tick)
+            self.world.clock.after(due - self.now(), self._tick)
 
     def _tick(self) -> None:
         if not self.up:
             return
         self._tick_at = None
         due = self.client.next_tick()
-        if due is not None and due <= self.world.clock.now + 1e-9:
-            self.client.wall_ns = self.world.clock.wall_ns(self.skew_s)
-            self.client.tick(self.world.clock.now + 1e-9)
+        if due is not None and due <= self.now() + 1e-9:
+            self.client.wall_ns = self.wall_ns()
+            self.client.tick(self.now() + 1e-9)
         self._settle()
 
     def _complete(self, completion: Completion) -> None:
@@ -209,15 +223,15 @@ class ClientNode:
 
     def ask_update(self, call: Call) -> int:
         """Hand an update to the state machine: its ticket."""
-        self.client.wall_ns = self.world.clock.wall_ns(self.skew_s)
-        ticket = self.client.submit_update(call, self.world.clock.now)
+        self.client.wall_ns = self.wall_ns()
+        ticket = self.client.submit_update(call, self.now())
         self._allowed[ticket] = self.rounds_max(call)
         return ticket
 
     def ask_queries(self, calls: Sequence[Call]) -> int:
         """Hand queries to the state machine: the ticket of all of them."""
-        self.client.wall_ns = self.world.clock.wall_ns(self.skew_s)
-        ticket = self.client.submit_query(calls, self.world.clock.now)
+        self.client.wall_ns = self.wall_ns()
+        ticket = self.client.submit_query(calls, self.now())
         self._allowed[ticket] = sum(map(self.rounds_max, calls))
         return ticket
 

@@ -21,6 +21,7 @@ SOMETIMES: Final = (
     "syncs",
     "answered",
     "repeated",
+    "groups",
     "server crashes",
     "client crashes",
 )
@@ -35,7 +36,27 @@ _OF_FILES: Final = (
     "procedures cut short",
 )
 """Rare paths of runs on a file system, beside the others."""
-PATHS: Final = {"ledgers": SOMETIMES, "files": SOMETIMES + _OF_FILES, "siege": (), "snapshots": (), "disks": ()}
+_OF_DELEGATIONS: Final = (
+    "chains",
+    "leases recalled",
+    "answers from copies compared",
+    "updates overtaken",
+    "updates replayed",
+    "journal failures",
+    "cancellations",
+    "stalls",
+    "suspends",
+    "objects hoarded",
+    "forged leases refused",
+)
+PATHS: Final = {
+    "ledgers": SOMETIMES,
+    "files": SOMETIMES + _OF_FILES,
+    "siege": (),
+    "snapshots": (),
+    "disks": (),
+    "delegations": _OF_DELEGATIONS,
+}
 """Rare paths by workload."""
 
 

@@ -129,6 +129,7 @@ def test_a_campaign_counts_each_configuration_and_mode() -> None:
         *([f"| `-b {b} --mode {mode} --workload files`", "0", "0"] for b in (3, 4, 5) for mode in MODES),
         ["| `-b 1 --mode safety --workload snapshots`", "0", "0"],
         *([f"| `{faults} --mode safety --workload disks`", "0", "0"] for faults in losing),
+        *([f"| `-b {b} --mode safety --workload delegations`", "0", "0"] for b in (1, 2, 3)),
         *([siege, "0", "0"] for siege in sieges),
         ["| all", "4", "0"],
     ]

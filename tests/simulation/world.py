@@ -10,7 +10,7 @@ from qunfs.protocol.model.history import Candidate, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from tests.simulation.clients import ClientNode
+from tests.simulation.clients import CROWD, ClientNode
 from tests.simulation.clock import Clock
 from tests.simulation.journal import Journal
 from tests.simulation.justified import Justification
@@ -33,6 +33,8 @@ OPERATIONS_MIN: Final = 20
 """A run that has seen fewer when its events or seconds are over goes on as long again, in fair weather."""
 ISOLATED_SECONDS_MAX: Final = 120.0
 DEFAULT_WORKLOAD: Final = "ledgers"
+CROWDED: Final = 0.25
+"""The share of runs in which one client has a crowd of loops."""
 ISOLATED: Final = 40
 ROGUES: Final = 50
 
@@ -148,10 +150,7 @@ class World:
         chance, n = self.chance, self.quorums.n
         keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
         correct = 1 + chance.choice((1, 1, 2, 3))
-        self.rights = dict.fromkeys((*range(1, correct), ISOLATED, ROGUES, ROGUES + 1), READ_WRITE)
-        self._reader = correct if chance.random() < 0.3 else None
-        if self._reader is not None:
-            self.rights[self._reader] = READ_ONLY
+        self._grant_rights(correct)
         self._correct = correct
         self.servers: list[BenignServer | Liar] = []
         for i in range(n):
@@ -161,11 +160,19 @@ class World:
         self.victims = chance.sample(self.oracles.benign, chance.choice((1, 1, 2)))
         """Servers that all liars issue bad MACs to, if they do that."""
 
+    def _grant_rights(self, correct: int) -> None:
+        self.rights = dict.fromkeys((*range(1, correct), ISOLATED, ROGUES, ROGUES + 1), READ_WRITE)
+        self._reader = correct if self.chance.random() < 0.3 else None
+        if self._reader is not None:
+            self.rights[self._reader] = READ_ONLY
+
     def _make_clients(self) -> None:
         chance = self.chance
         self._incarnations = 0
         self._loops = chance.choice((1, 1, 2, 3))
         self.clients = [self.CLIENT(self, i, 0, self._loops) for i in range(1, self._correct)]
+        if Random(f"{self.seed} crowd").random() < CROWDED:
+            self.clients[0] = self.CLIENT(self, 1, 0, CROWD)
         if self._reader is not None:
             self.clients.append(self.CLIENT(self, self._reader, 0, 1, read_only=True))
         self.rogues = [self.ROGUE(self, ROGUES + i) for i in range(chance.choice((0, 1, 2)))]
@@ -244,6 +251,9 @@ class World:
             self._isolate()
         self._conclude()
         self.journal.finish()
+        self._sum_up()
+
+    def _sum_up(self) -> None:
         for server in self.servers:
             if isinstance(server, BenignServer):
                 server.check_kept()

@@ -1,0 +1,291 @@
+"""Mounts that hold delegations, each with clocks of its own, and a malevolent client that abuses leases."""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from string import ascii_lowercase
+from typing import TYPE_CHECKING, Final
+
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
+from qunfs.delegation.tenure import UPDATES_BEFORE
+from qunfs.nfs.calls import parse_answer
+from qunfs.objects.ids import ROOT, type_of
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.lease import LEASE_TYPE, OPEN, RETURN, TAKE, new_lease, object_of, pass_for_all
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from tests.simulation.delegations_oracles import GRACE_S, Asked
+from tests.simulation.files import CRED, FilesClient
+from tests.simulation.memory_journal import MemoryJournal
+from tests.simulation.network import Link
+from tests.simulation.objects import unpack
+from tests.simulation.oracles import Violation
+from tests.support.file_work import TreeWork
+
+if TYPE_CHECKING:
+    from tests.simulation.delegations import DelegationsWorld
+
+TAG: Final = b"tag"
+
+
+class HomeWork(TreeWork):
+    """Procedures below one directory, most of which succeed."""
+
+    KINDS = (*("create",) * 6, *("setattr", "rename", "remove", "link") * 2, "symlink", "mkdir", "rmdir")
+
+    def heard_of(self, objects: Iterable[int]) -> None:
+        super().heard_of(obj for obj in objects if obj != ROOT)
+
+    def _somewhere(self) -> int:
+        return self.tree.top if self.chance.random() < 0.5 else super()._somewhere()
+
+    def _some_name(self) -> str:
+        """Often one that somebody has just used."""
+        return self.entries[-1][1] if self.chance.random() < 0.25 else self.chance.choice(ascii_lowercase)
+
+
+@dataclass
+class Folder:
+    """What the mounts of one client have in common."""
+
+    mode: Mode
+    defers: bool
+    """Whether attributes are gathered as those of open files are."""
+    work: TreeWork
+    journal: MemoryJournal
+    log: list[str] = field(default_factory=list)
+
+
+class Mount(FilesClient):
+    """Works in bursts, mostly in a directory of its own."""
+
+    MACHINE, BUFFERS = Holder, (4, 100, 100)
+    world: "DelegationsWorld"
+    client: Holder
+
+    def __init__(
+        self, world: "DelegationsWorld", index: int, incarnation: int, loops: int, read_only: bool = False
+    ) -> None:
+        super().__init__(world, index, incarnation, 0)
+        self.folder = folder = world.folder_of(index)
+        self._rate = self.chance.choice((0.955, 1.0, 1.045))
+        self._origin_s = self.chance.uniform(0, 1000)
+        self._put_off: list[Callable[[], None]] | None = None
+        """What has happened during a stall."""
+        self._updates: dict[int, Asked] = {}
+        self._earlier: dict[int, list[Asked]] = {}
+        """By ticket, the gathered updates that the replicas must have before they answer."""
+        self._answered_here: set[int] = set()
+        backlog = Backlog(folder.journal, folder.journal.records)
+        world.seen["updates replayed"] += len(backlog.entries)
+        world.meet([(object_of(new_lease(index, TAG, 0)), LEASE_TYPE)])
+        self.client.wall_ns = self.wall_ns()
+        self.client.delegate(folder.mode, TAG, backlog, self.chance.randbytes(16), folder.log.append)
+
+    def now(self) -> float:
+        return self._origin_s + self._rate * self.world.clock.now
+
+    def wall_ns(self) -> int:
+        return self.world.clock.wall_ns(self.skew_s + (self._rate - 1) * self.world.clock.now)
+
+    def idle(self) -> bool:
+        return super().idle() and not self.client.backlog.entries and self._put_off is None
+
+    # ---- faults
+
+    def crash(self) -> None:
+        super().crash()
+        for asked in self._updates.values():
+            asked.is_abandoned = True
+        for asked in self.world.oracles.owed(self.address.index):
+            asked.is_forgotten |= self.folder.journal.is_given_up
+
+    def stall(self, seconds: float, is_suspended: bool) -> None:
+        """Do nothing for a while; in a suspend the monotonic clock stands still."""
+        if self._put_off is None:
+            self.world.trace(f"{self.address} {'is suspended' if is_suspended else 'stalls'} for {seconds} s")
+            self.world.seen["suspends" if is_suspended else "stalls"] += 1
+            self._put_off = []
+            self.world.clock.after(seconds, partial(self._resume, seconds * is_suspended))
+
+    def _resume(self, missed_s: float) -> None:
+        """Users come first, before it has heard what happened meanwhile."""
+        put_off, self._put_off = self._put_off or [], None
+        self._origin_s -= missed_s * self._rate
+        self.read(2)
+        for action in put_off:
+            action()
+
+    def _when_awake(self, action: Callable[..., None], *arguments: object) -> None:
+        if self._put_off is not None:
+            self._put_off.append(partial(action, *arguments))
+        elif self.up:
+            self.client.wall_ns = self.wall_ns()
+            action(*arguments)
+
+    def on_message(self, link: Link, payload: bytes) -> None:
+        self._when_awake(super().on_message, link, payload)
+
+    def on_broken(self, link: Link) -> None:
+        self._when_awake(super().on_broken, link)
+
+    def _dial(self, server: int) -> None:
+        self._when_awake(super()._dial, server)
+
+    def _tick(self) -> None:
+        self._when_awake(super()._tick)
+
+    def cancel(self) -> None:
+        """Give up one of the procedures that are under way."""
+        if self.up and self._running and self._put_off is None:
+            ticket = self.chance.choice(sorted(self._running))
+            self.world.seen["cancellations"] += 1
+            self._abandon(ticket)
+            self.client.cancel(ticket, self.now())
+            self._settle()
+
+    def _abandon(self, ticket: int) -> None:
+        procedure, running, _ = self._running.pop(ticket)
+        self.world.trace(f"{self.address} gives {procedure.name} up")
+        running.close()
+        if ticket in self._updates:
+            self._updates.pop(ticket).is_abandoned = True
+
+    # ---- work
+
+    def _next(self) -> None:
+        """The world says when there is work."""
+
+    def _is_ready(self) -> bool:
+        return self.up and self._put_off is None and self.world.more_work() and self.procedures() < 5
+
+    def burst(self, work: TreeWork, count: int) -> None:
+        """Begin several procedures at once."""
+        for _ in range(count):
+            if self._is_ready():
+                self.submit(work.draw())
+
+    def go_on_alone(self, count: int) -> None:
+        """Work for as long as that needs no replica."""
+        for _ in range(count):
+            if not self.procedures():
+                self.burst(self.folder.work, 1)
+
+    def read(self, count: int) -> None:
+        """Look at its own directory."""
+        for _ in range(count):
+            if self._is_ready():
+                self.submit(self.folder.work.draw_reading())
+
+    def forget_recalls(self) -> None:
+        """Spare the run the pause before the next lease."""
+        self.client.tenure._not_before = 0.0
+
+    def _seem_busy(self, home: int) -> None:
+        """Spare the run most of the updates that come before a lease and before taking an object."""
+        self.client.tenure._updates = UPDATES_BEFORE
+        if self.chance.random() < 0.8:
+            self.client._updates_of[home] = TAKE_AFTER - 1
+
+    def ask_update(self, call: Call) -> int:
+        self._seem_busy(call.home)
+        self.client.deferred[:] = [call.home] if self._defers(call) else []
+        asked = self.world.oracles.number(self.address.index, call, self.client.tenure.lease)
+        self.world.trace(f"{self.address} asks for {asked}")
+        ticket = super().ask_update(asked.call)
+        self._updates[ticket] = asked
+        return self._begun(ticket, self.world.oracles.owed(self.address.index))
+
+    def _defers(self, call: Call) -> bool:
+        return self.folder.defers and call.method == "attr.setattr"
+
+    def ask_queries(self, calls: Sequence[Call]) -> int:
+        earlier = [asked for asked in self.world.oracles.owed(self.address.index) if any(map(asked.meets, calls))]
+        return self._begun(super().ask_queries(calls), earlier)
+
+    def _begun(self, ticket: int, earlier: list[Asked]) -> int:
+        self._earlier[ticket] = earlier
+        self._answered_here.add(ticket)  # unless it is still under way when this event is over
+        return ticket
+
+    def _settle(self) -> None:
+        super()._settle()
+        self._answered_here.clear()
+
+    def _complete(self, completion: Completion) -> None:
+        oracles, ticket, index = self.world.oracles, completion.ticket, self.address.index
+        if isinstance(completion.error, LocalError) and self.world.seen["journal failures"]:
+            self._abandon(ticket)
+            return
+        if completion.error is None:
+            asked, earlier = self._updates.pop(ticket, None), self._earlier.pop(ticket)
+            if ticket not in self._answered_here:
+                oracles.check_sent(earlier)
+            else:
+                oracles.check_lease(index, self.client.tenure.lease, GRACE_S / self._rate)
+                calls = [asked.call] if asked else self._running[ticket][2]
+                answers = [completion.result] if asked else [answer.value for answer in completion.result]
+                for call, answer in zip(calls, answers, strict=True):
+                    oracles.check_copy(index, call, self.wall_ns(), answer)
+            if asked:
+                may_gather = self.folder.mode is Mode.ASYNC or self._defers(asked.call)
+                reply = parse_answer(completion.result)
+                is_onto_itself = asked.call.method == "dir.rename" and len(set(unpack(asked.call.argument)[4:6])) == 1
+                oracles.answered(asked, reply.ok and not is_onto_itself, may_gather)
+        super()._complete(completion)
+
+
+class Abuser(Mount):
+    """Takes objects under leases that it never returns or never opened, and shows the leases of others.
+
+    In some runs it also forges passes, and so changes and takes objects without a recall.
+    """
+
+    def __init__(
+        self, world: "DelegationsWorld", index: int, incarnation: int, loops: int, read_only: bool = False
+    ) -> None:
+        super().__init__(world, index, incarnation, loops)
+        self._abuses: dict[int, Call] = {}
+        for client in (index, *((1, 2, 3) if world.has_forged_passes else ())):
+            self.client._context.passes.add(pass_for_all(new_lease(client, TAG, 0)))
+
+    def abuse(self, victim: Mount) -> None:
+        """Go for a mount's lease or directory."""
+        obj, lease = victim.folder.work.tree.top, victim.client.tenure.lease
+        if lease and self.chance.random() < 0.3:
+            self._send(*self.chance.choice(((RETURN, object_of(lease)), (TAKE, obj))), lease)
+        else:
+            lease = new_lease(self.address.index, self.chance.randbytes(3), 1)
+            self.world.meet([(object_of(lease), LEASE_TYPE)])
+            if self.chance.random() < 0.5:
+                self._send(OPEN, object_of(lease), lease)
+            self._send(TAKE, obj, lease)
+        self._settle()
+
+    def _send(self, method: str, obj: int, lease: bytes) -> None:
+        kind = type_of(obj) if method == TAKE else LEASE_TYPE
+        call = Call(method, ((obj, kind),), NO_ARGUMENT, CRED, obj, lease=lease)
+        self._taint(call)
+        self._abuses[FilesClient.ask_update(self, call)] = call
+
+    def _taint(self, call: Call) -> None:
+        if self.world.has_forged_passes:
+            self.world.oracles.tainted.update(obj for obj, _ in call.objects)
+
+    def ask_update(self, call: Call) -> int:
+        self._taint(call)
+        return super().ask_update(call)
+
+    def _complete(self, completion: Completion) -> None:
+        call = self._abuses.pop(completion.ticket, None)
+        if call is None and completion.error is None:
+            super()._complete(completion)
+        elif call is None:  # it was in one group with a forgery
+            self._abandon(completion.ticket)
+        elif int.from_bytes(call.lease[1:5], "big") == self.address.index:
+            self.world.seen["objects hoarded"] += call.method == TAKE and completion.error is None
+        elif completion.error is None:
+            raise Violation(f"rights: {self.address} has run {call.method} under another client's lease")
+        else:
+            self.world.seen["forged leases refused"] += 1

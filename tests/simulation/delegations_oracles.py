@@ -1,0 +1,196 @@
+"""What watches over delegations and groups: which updates took effect, and what their callers were told.
+
+Each update gets a number, which travels as the version of its method.  So it can be recognised in any group, chain or
+journal.  Its fate is read from the established records, and never from a client.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from math import inf
+from typing import Final
+
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.history import Candidate, LogicalTimestamp
+from qunfs.protocol.model.messages import Type
+from qunfs.protocol.model.operation import Call, Context, MethodClass, MethodFailed, Operation, Registry
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica.state_machine import Send
+from qunfs.protocol.store.interface import NO_ROWS, Overlay
+from tests.simulation.clock import Clock
+from tests.simulation.files_journal import TreeOracles
+from tests.simulation.justified import Justification
+from tests.simulation.objects import unpack
+from tests.simulation.oracles import Violation
+from tests.simulation.watched import Change, HistoryChanged
+
+NUMBERS: Final = range(2, 1000)
+GRACE_S: Final = 2.0
+"""What a holder is promised, from a recall on, to send what it has gathered."""
+
+
+@cache
+def numbered_registry() -> Registry:
+    """The production methods, and each update again under every number."""
+    registry = Registry()
+    for method in REGISTRY._methods.values():
+        if registry.find(method.name, method.version) is None:
+            for version in (method.version, *(NUMBERS if method.kind is MethodClass.UPDATE else ())):
+                registry.register(replace(method, version=version))
+    return registry
+
+
+@dataclass(eq=False)
+class Asked:
+    """An update that a procedure has asked for."""
+
+    client: int
+    call: Call
+    lease: bytes
+    acknowledged: float = inf
+    """The number of the last update that had been asked for when this one was acknowledged."""
+    has_effect: bool = False
+    is_refused: bool = False
+    is_abandoned: bool = False
+    is_overtaken: bool = False
+    """Others went ahead of its holder, so replicas may refuse it."""
+    is_forgotten: bool = False
+    """Its holder was killed when it had had to empty its journal."""
+
+    def __str__(self) -> str:
+        return f"update {self.call.version} ({self.call.method}) of c{self.client}"
+
+    def meets(self, call: Call) -> bool:
+        return not set(self.call.objects).isdisjoint(call.objects)
+
+
+class DelegationOracles(TreeOracles):
+    """The invariants of runs on files, and the promises of docs/semantics.md about delegations."""
+
+    def __init__(self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock) -> None:
+        super().__init__(quorums, (), malevolent)
+        self._clock = clock
+        self.operations: dict[LogicalTimestamp, Operation] = {}
+        self.asked: dict[int, Asked] = {}
+        self.tainted: set[int] = set()
+        """Objects that somebody has tried to change with forged passes."""
+        self._recalled: dict[bytes, float] = {}
+
+    # ---- what clients report
+
+    def number(self, client: int, call: Call, lease: bytes) -> Asked:
+        """An update begins."""
+        number = NUMBERS[len(self.asked)]
+        self.asked[number] = Asked(client, replace(call, version=number), lease)
+        return self.asked[number]
+
+    def answered(self, asked: Asked, is_ok: bool, may_gather: bool) -> None:
+        """An update has been answered."""
+        if is_ok != asked.has_effect and not (is_ok and may_gather):
+            raise Violation(f"answers: {asked} is told that it {'has' if is_ok else 'has not'} taken effect")
+        asked.is_refused = not is_ok
+        if is_ok:
+            asked.acknowledged = max(self.asked)
+
+    def owed(self, client: int | None = None) -> list[Asked]:
+        """What is acknowledged and has not taken effect, of one client or of all."""
+        return [
+            asked
+            for asked in self.asked.values()
+            if asked.acknowledged < inf and not asked.has_effect and client in (None, asked.client)
+        ]
+
+    def check_sent(self, earlier: Sequence[Asked]) -> None:
+        """These updates must have taken effect by now."""
+        for asked in earlier:
+            if not (asked.has_effect or asked.is_overtaken or asked.is_forgotten or self.tainted):
+                raise Violation(f"lost: {asked} was acknowledged and has not taken effect")
+
+    def check_copy(self, client: int, call: Call, wall_ns: int, answer: bytes) -> None:
+        """A holder has answered by itself: unless it is ahead of them, the established states must say the same."""
+        objects = tuple(sorted(obj for obj, _ in call.objects))
+        if self.tainted.intersection(objects) or any(asked.meets(call) for asked in self.owed(client)):
+            return
+        views = {obj: Overlay(NO_ROWS, b"", self.state(obj)) for obj in objects}
+        truth = REGISTRY.find(call.method, 1).body(
+            views, Context(objects, unpack(call.argument), call.credentials, wall_ns)
+        )
+        self.seen["answers from copies compared"] += 1
+        if answer != (truth.answer if isinstance(truth, MethodFailed) else truth):
+            raise Violation(f"stale: c{client} has answered {call.method} from an outdated copy")
+
+    def check_lease(self, client: int, lease: bytes, seconds: float) -> None:
+        """A holder relies on a lease, which lasts so long by its clock."""
+        if self._clock.now > self._recalled.get(lease, inf) + seconds:
+            raise Violation(f"stale: c{client} relies on a lease that was recalled long ago")
+
+    def check_told(self, client: int, lines: int, conflicts: int) -> None:
+        """All is over, and a client has logged so many refusals and conflicts."""
+        was_overtaken = any(asked.is_overtaken for asked in self.asked.values() if asked.client == client)
+        if lines + conflicts and not (was_overtaken or self.tainted):
+            raise Violation(f"exactly once: replicas refuse an update of c{client}, whom nobody has overtaken")
+        self.seen["names in conflict"] += conflicts
+        self.check_sent(self.owed(client))
+        dropped = [str(asked) for asked in self.owed(client) if not asked.is_forgotten]
+        self.seen["updates dropped"] += len(dropped)
+        if len(dropped) > lines:
+            raise Violation(f"lost: {dropped} were dropped, and {lines} logged")
+
+    # ---- what is established
+
+    def _establish(self, record: Candidate) -> None:
+        super()._establish(record)
+        operation = self.operations.get(record.src)
+        if operation is None:
+            return
+        if operation.method == "lease.recall":
+            lease = operation.home.to_bytes(8, "big") + unpack(operation.argument).to_bytes(8, "big")
+            self._recalled[lease] = self._clock.now
+        for member in _effective(operation, self._answers[record.src]):
+            if member.version in self.asked:
+                self._took_effect(self.asked[member.version])
+
+    def _took_effect(self, asked: Asked) -> None:
+        if asked.has_effect or asked.is_refused:
+            raise Violation(f"exactly once: {asked} takes effect again, or after its refusal")
+        for number, later in self.asked.items():
+            if later.client == asked.client and later.has_effect and number > asked.call.version:
+                was_queued_behind = not asked.is_abandoned and asked.meets(later.call)
+                if (number > asked.acknowledged or was_queued_behind) and not asked.is_forgotten:
+                    raise Violation(f"order: {later} has taken effect before {asked}")
+        asked.has_effect = True
+        for owed in self.owed():
+            if owed.client != asked.client and owed.meets(asked.call) and not (owed.is_overtaken or owed.is_forgotten):
+                self._overtaken(owed, asked)
+
+    def _overtaken(self, owed: Asked, by: Asked) -> None:
+        if self.tainted:
+            return
+        if self._clock.now < self._recalled.get(owed.lease, inf) + GRACE_S:
+            raise Violation(f"order: {by} has not waited for {owed}, which was acknowledged")
+        for asked in self.owed(owed.client):
+            self.seen["updates overtaken"] += 1
+            asked.is_overtaken = True
+
+
+def _effective(operation: Operation, answer: bytes) -> Sequence[Operation]:
+    if operation.method == "chain":
+        return operation.members[: unpack(answer)[0]]
+    if operation.method == "group":
+        return [member for member, (code, _) in zip(operation.members, unpack(answer), strict=True) if code == 0]
+    return [operation]
+
+
+class Witness(Justification):
+    """Also tells the oracles which operation each record stands for."""
+
+    _oracles: DelegationOracles
+
+    def stepped(self, server: int, payload: bytes, changes: Sequence[Change], sends: Sequence[Send]) -> None:
+        super().stepped(server, payload, changes, sends)
+        accepted = [change.new.latest for change in changes if isinstance(change, HistoryChanged) and change.is_longer]
+        if accepted and payload[0] == Type.UPDATE and accepted[0].lt not in self._oracles.operations:
+            operation = parse_to_server_untrusted(payload, 0)[1].request.operation
+            if operation is not None:
+                self._oracles.operations[accepted[0].lt] = operation

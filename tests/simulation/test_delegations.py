@@ -1,0 +1,40 @@
+"""Mounts with delegations keep their promises, and the oracles notice when they do not."""
+
+import os
+
+import pytest
+
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.running import _in_child
+from tests.simulation.runner import Workers, complaint, run
+from tests.simulation.tally import PATHS, Tally
+from tests.simulation.world import Plan
+
+
+def test_delegations_keep_their_promises() -> None:
+    plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 68), (2, 8), (3, 4)) for seed in range(seeds)]
+    tally = Tally()
+    with Workers(len(os.sched_getaffinity(0))) as workers:
+        for outcome in workers.run(plans):
+            assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
+            tally.add(outcome)
+    assert [path for path in ("groups", *PATHS["delegations"]) if not tally.total[path]] == [], "no run saw these"
+
+
+def test_a_seed_repeats_itself() -> None:
+    assert run(Plan(1, workload="delegations")) == run(Plan(1, workload="delegations"))
+
+
+def _first_violation(name: str) -> tuple[str, str] | None:
+    MUTANTS[name].apply()
+    violations = (run(Plan(seed, workload="delegations")).violation for seed in range(200))
+    return next(((name, violation) for violation in violations if violation), None)
+
+
+@pytest.mark.parametrize(
+    "name", ["recalls_not_waited_for", "copies_outlive_their_lease", "updates_not_journalled", "chains_replayed_as_new"]
+)
+def test_the_oracles_notice(name: str) -> None:
+    found = _in_child(_first_violation, (name,), 600, "the simulator")
+    assert found is not None
+    assert found[1].startswith(("stale:", "order:", "lost:", "exactly once:"))
