@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.operation import VOID, Context, Method, ObjectView, Registry
+from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Context, Method, ObjectView, Registry
 from tests.simulation.files import FilesWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.runner import options, run
@@ -23,7 +23,7 @@ SEEDS = range(1000, 1012)
 def _broken(name: str, place: int, otherwise: Any) -> Registry:
     """All methods, one of which takes an argument with something else in one place of it."""
     registry, found = Registry(), {method.name: method for method in REGISTRY._methods.values()}
-    del found[VOID]  # each registry has it from the start
+    del found[VOID], found[GROUP], found[CHAIN]  # each registry has them from the start
     body = found[name].body
 
     def broken(views: Mapping[int, ObjectView], context: Context) -> bytes:
