@@ -99,7 +99,8 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     mounted = False
     core = HoldingClient(request.cluster, request.client, REGISTRY)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
-        service = MetadataService(core, request.cluster.n, secrets.randbits)
+        spreads = "async" not in request.options  # a chain ends where the preferred quorum changes
+        service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
         nursery.start_soon(_stop_on_signals, nursery.cancel_scope)
         nursery.start_soon(_keep_record, request, core, lambda: core.holder.sender.refused)
         nursery.start_soon(_tell_counts, throttle)

@@ -129,7 +129,9 @@ def _check_credentials(cred: Credentials) -> None:
 class Procedures:
     """What the groups of procedures have in common."""
 
-    def __init__(self, core: QueryUpdate, n: int, randbits: Callable[[int], int]) -> None:
+    def __init__(self, core: QueryUpdate, n: int, randbits: Callable[[int], int], *, spreads: bool = True) -> None:
+        """``spreads``: whether wide directories below the root give their subdirectories other preferred quorums."""
+        self._spreads = spreads
         self._core, self._n, self._randbits = core, n, randbits
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
@@ -145,7 +147,7 @@ class Procedures:
 
     def _shares_quorum(self, parent: int) -> bool:
         """Sharing saves replicas fetches, but the root and wide directories must spread the work over all servers."""
-        return parent != ROOT and parent not in self._full
+        return parent != ROOT and not (self._spreads and parent in self._full)
 
     def _saw_directory(self, obj: int, seen: fattr3 | None) -> None:
         """Remember whether a directory has few or many others in it."""
