@@ -288,6 +288,8 @@ class QunfsOperations(pyfuse3.Operations):
         elif handle.file.dirty:
             with interruptible(handle.thread):
                 await self._io.flush(handle.file)
+                if self._gathering.holds_up_close(handle.file.object):  # a chmod has taken the size along meanwhile
+                    await self._gathering.flush()
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
