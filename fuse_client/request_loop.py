@@ -127,6 +127,8 @@ class RequestWait:
                 return
             if (self._other, select.POLLIN) not in events or not self._serve_other():
                 break
+            if (fd, select.POLLIN) in events:  # a faulty server can keep the other one readable
+                return
         self._last = None
         await trio.lowlevel.wait_readable(fd)
         self._turn_ends = time.monotonic() + TURN_S

@@ -120,6 +120,25 @@ async def test_the_other_descriptor_goes_first(pipe: tuple[int, int]) -> None:
     os.close(replies_write)
 
 
+async def test_a_server_that_never_stops_sending_holds_up_no_request(
+    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request_loop, "TURN_S", 60.0)
+    served = 0
+
+    def serve() -> bool:
+        nonlocal served
+        served += 1
+        return served < 100
+
+    os.write(pipe[1], b"x")
+    with open("/dev/zero", "rb") as flood:  # noqa: ASYNC230 - it does not block
+        kernel = RequestWait(flood.fileno(), serve_other=serve)
+        for _ in range(4):  # the first begins the turn
+            await kernel.readable(pipe[0])
+    assert served == 3
+
+
 async def test_it_can_be_cancelled(pipe: tuple[int, int]) -> None:
     kernel = RequestWait(None)
     os.write(pipe[1], b"x")
