@@ -293,8 +293,7 @@ class Driver(ABC, Generic[M]):
         _, wait = self._redial.get(server, (0.0, REDIAL_FIRST_S / 2))
         wait = min(REDIAL_MAX_S, 2 * wait)
         self._redial[server] = (now + wait, wait)
-        if self._sleeps_until is not None and now + wait < self._sleeps_until:
-            self._reactor.wake()
+        self._wake_pump_by(now + wait)
         self._heard_of_one()
 
     def _heard_of_one(self) -> None:
@@ -332,10 +331,12 @@ class Driver(ABC, Generic[M]):
     def _wake_pump(self) -> None:
         """Shorten the pump's sleep to what is due; when it is awake, it will look before it sleeps."""
         if self._sleeps_until is not None:
-            due = self._client.next_tick()
-            if due is not None and due < self._sleeps_until:
-                self._sleep.deadline -= self._sleeps_until - due  # a wake-up could be taken by whoever polls next
-                self._sleeps_until = due
+            self._wake_pump_by(self._client.next_tick())
+
+    def _wake_pump_by(self, due: float | None) -> None:
+        if self._sleeps_until is not None and due is not None and due < self._sleeps_until:
+            self._sleep.deadline -= self._sleeps_until - due  # a wake-up could be taken by whoever polls next
+            self._sleeps_until = due
 
     async def _pass_by_trio(self) -> None:
         """Let others run from time to time: a task can be taken for alone when others have not yet begun."""

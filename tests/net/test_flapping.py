@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 import trio
+import trio.testing
 
 from qunfs.driver import base as driver
 from qunfs.driver.base import REDIAL_FIRST_S, REDIAL_MAX_S
@@ -71,3 +72,15 @@ def test_nothing_is_due_for_a_server_that_is_connected(client: Any) -> None:
     client._let_time_pass()
     client.on_connected(connection())
     assert min((at for at, _ in client._redial.values()), default=math.inf) == math.inf
+
+
+def test_the_next_call_is_on_time_whoever_has_noticed_the_loss(client: Any) -> None:
+    async def slept() -> float:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(client._wait_for_something)
+            await trio.testing.wait_all_tasks_blocked()
+            client.on_dial_failed(Peer("server", 0), "refused")
+            assert client.take_replies()
+        return trio.current_time()
+
+    assert trio.run(slept, clock=trio.testing.MockClock(autojump_threshold=0.01)) == pytest.approx(REDIAL_FIRST_S)
