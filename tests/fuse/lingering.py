@@ -13,6 +13,7 @@ if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
     with (
         patch("qunfs.delegation.sender.GATHER_S", 3600.0),
+        patch("qunfs.delegation.sender.DRAIN_S", 3600.0),  # or a busy machine's slow chains would stop the gathering
         patch("qunfs.delegation.tenure.PAUSE_FIRST_S", 0.0),
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
         patch("qunfs.cli.mount_process.RECORD_SECONDS", 0.1),

@@ -281,6 +281,8 @@ def test_a_listing_that_began_on_a_copy_goes_on_at_the_replicas(gatherer, other)
     made = [f"{number:03}".ljust(200, "-") for number in range(300)]
     for name in made:
         os.mkfifo(here / name)
+        if name == made[-6]:  # one chain is left, which even a busy machine sends before the other mount goes ahead
+            fsync(here)
     (here / made[1]).rename(here / "renamed")
     assert gatherer.unsent()
     with os.scandir(here) as entries:

@@ -121,12 +121,14 @@ def test_a_restart_of_the_machine_loses_the_rest_and_damages_no_file(holder, oth
 def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, other):
     path = filled(holder, "f") / "f"
     contents = holder.contents_of(path)
+    found = os.open(path, os.O_PATH)  # walking the path may need the replicas, for the root is not delegated
     with ThreadPoolExecutor(1) as pool, site.without_quorum():
-        pool.submit(os.truncate, path, 3)
+        pool.submit(os.truncate, f"/proc/self/fd/{found}", 3)
         try:
             until(holder.unsent)
         finally:
             holder.kill()
+            os.close(found)
     assert contents.read_text() == "old f"
     holder.start()
     assert path.read_text() == "old"
