@@ -99,3 +99,14 @@ def test_silence_in_a_read_changes_the_explanation() -> None:
     _leave_out(context.trust, FRAMED, LIAR)
     _run(world, 1)
     assert context.trust.left_out(LIAR)
+
+
+def test_liars_that_accept_in_turn_do_not_prolong_doubts() -> None:
+    """Three disputes have eight explanations, and who accepts decides which of them are tried."""
+    trust, everyone = Trust(threshold(3)), (1 << 16) - 1
+    for liar in range(3):
+        trust.accuse(liar, 3 + liar)
+    for attempt in range(25):
+        trust.agreed(everyone & ~(1 << 3 + attempt // 2 % 3))
+        trust.reconsider()
+    assert not trust.disputed

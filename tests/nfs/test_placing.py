@@ -244,3 +244,12 @@ async def test_no_more_directories_are_remembered_than_are_allowed(monkeypatch):
             await house.mkdir(top, b"%d" % k)
     assert len(house.first._full) == 3
     assert top in house.first._full
+
+
+async def test_without_spreading_only_the_root_has_directories_of_other_quorums():
+    house = House(12)
+    service = MetadataService(house.cores[0], house.n, house.chance.getrandbits, spreads=False)
+    tops = [await house.mkdir(ROOT, b"%d" % i, service) for i in range(20)]
+    below = [await house.mkdir(tops[0], b"%d" % i, service) for i in range(20)]
+    assert len({top % house.n for top in tops}) > 3
+    assert {directory % house.n for directory in below} == {tops[0] % house.n}

@@ -25,6 +25,8 @@ from tests.simulation.world import Plan
 ROOT: Final = Path(__file__).parents[2]
 AHEAD_OF_A_SIEGE: Final = 100
 """Runs per process that may wait for an earlier one, so that none is idle during a long siege."""
+KEPT_EVERY: Final = 500
+"""Runs after which the counts are written, so that a run that is stopped loses little."""
 CONTROLS: Final = 100
 """Seeds of each configuration with more liars than it tolerates."""
 
@@ -64,11 +66,9 @@ def main(argv: Sequence[str]) -> int:
                 parts.next_seed = outcome.plan.seed + 1
                 if outcome.violation is not None:
                     _say(complaint(outcome))
-            if _commit() not in parts.commits:
-                parts.commits.append(_commit())
-            if arguments.add_to is not None and not campaign.all.violations:
-                parts.kinds, parts.seconds = campaign.counts(), campaign.seconds
-                write(arguments.add_to, parts)
+                if campaign.all.total["runs"] % KEPT_EVERY == 0:
+                    _keep(arguments.add_to, parts, campaign)
+            _keep(arguments.add_to, parts, campaign)
             controls = [_control(workers, b, t, workload) for workload in GENERAL for b, t in FAULTS]
         mutants, all_killed = ("", True) if arguments.without_mutants else _mutants()
     except KeyboardInterrupt:
@@ -80,6 +80,14 @@ def main(argv: Sequence[str]) -> int:
     arguments.output.write_text("\n".join(lines) + "\n")
     caught = all(tally.violations for _, tally in controls)
     return 0 if all_killed and caught and not campaign.all.violations else 1
+
+
+def _keep(file: Path | None, parts: Parts, campaign: Campaign) -> None:
+    if _commit() not in parts.commits:
+        parts.commits.append(_commit())
+    if file is not None and not campaign.all.violations:
+        parts.kinds, parts.seconds = campaign.counts(), campaign.seconds
+        write(file, parts)
 
 
 def _say(line: str) -> None:

@@ -258,16 +258,22 @@ class Trust:
         if self._learnt:
             self._learnt = False
             self._go_by(self._explain())
-        if self._futile and self._futile % (_PATIENCE * len(self._explanations)) == 0:
+        if self._futile and self._futile % (_PATIENCE * self._tried()) == 0:
             self._drop_doubts()
-        self._doubted = self._explanations[self._futile // _PATIENCE % len(self._explanations)]
+        self._doubted = self._explanations[self._futile // _PATIENCE % self._tried()]
         self._futile += in_vain
         self._preferences.clear()
         self._late.failed(_PATIENCE, self.met_late, self._wall_ns())
         self.met_late = False
 
+    def _tried(self) -> int:
+        return min(_EXPLANATIONS_TRIED, len(self._explanations))
+
     def _go_by(self, explanations: list[tuple[int, ...]]) -> None:
-        """News that changes no explanation gives them no more time: a liar can repeat it for ever."""
+        """News that changes no explanation gives them no more time: a liar can repeat it for ever.
+
+        All of them are compared, since liars have a say in which are the most plausible.
+        """
         if set(explanations) != set(self._explanations):
             self._futile = 0
         self._explanations = explanations
@@ -306,7 +312,7 @@ class Trust:
             if found:
                 self._refusing &= refusing  # not all of them lie when there is no such set: somebody else was there
                 self._late_before &= refusing
-                return found[:_EXPLANATIONS_TRIED]
+                return found
         self._disputes.clear()  # more servers are faulty than may be, or keys have changed
         return [()]
 
