@@ -14,6 +14,7 @@ from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
+from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
@@ -118,7 +119,7 @@ class Lagging:
 async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
     """Give all replicas another version of some objects, which changes nothing.
 
-    What is not of the namespace is only read, which settles what was left half done of it.
+    What is neither of the namespace nor a lease object is only read, which settles what was left half done of it.
     """
     objects = list(ids)
     limiter, done = trio.CapacityLimiter(_AT_ONCE), 0
@@ -127,8 +128,8 @@ async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[
         nonlocal done
         async with limiter:
             try:
-                if is_valid(obj) or obj == TOPOLOGY:
-                    kind = type_of(obj)
+                if is_valid(obj) or obj == TOPOLOGY or is_lease_object(obj):
+                    kind = LEASE_TYPE if is_lease_object(obj) else type_of(obj)
                     await core.update(
                         Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True)
                     )

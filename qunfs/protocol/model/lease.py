@@ -56,6 +56,11 @@ def object_of(lease: bytes) -> int:
     return int.from_bytes(lease[:_ID_END], "big")
 
 
+def is_lease_object(obj: int) -> bool:
+    """Whether an id is among those of lease objects."""
+    return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
+
+
 def serial_of(lease: bytes) -> int:
     """Its number among the leases of that object."""
     return int.from_bytes(lease[_ID_END:LEASE_BYTES], "big")
