@@ -10,7 +10,7 @@ import pyfuse3
 
 from fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.errors import NoRoom, OperationGivenUp, OperationRefused, WrongClock
+from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OperationGivenUp, OperationRefused, WrongClock
 
 log = logging.getLogger(__name__)
 
@@ -136,9 +136,9 @@ def _fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     if isinstance(error, WrongClock):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ETIME)
-    if isinstance(error, NoRoom):  # gathered updates are stuck
+    if isinstance(error, NoRoom | JournalUnwritable):  # gathered updates are stuck
         log.warning("%s: %s", request, error)
-        return pyfuse3.FUSEError(errno.ENOSPC)
+        return pyfuse3.FUSEError(errno.ENOSPC if isinstance(error, NoRoom) else errno.EIO)
     if isinstance(error, OperationRefused):  # cluster.toml does not let this client act for that user
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.EACCES)

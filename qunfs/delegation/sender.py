@@ -8,7 +8,7 @@ import msgpack
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.conflicts import describe, removed_by, status_of, under_another_name
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.errors import LocalError, NoRoom, QunfsError, WrongClock
+from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, QunfsError, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.operation import MEMBERS_MAX, Call, Operation
 from qunfs.protocol.replica.execution import digest_of
@@ -51,7 +51,9 @@ class Sender:
         """The chain that is due; :meth:`ended` must follow."""
         call = self._backlog.chain(self._session, self._n)
         if call is None:
-            self._put_off(LocalError("the journal in the contents folder cannot be written: see to its disk"), now)
+            self._put_off(
+                JournalUnwritable("the journal in the contents folder cannot be written: see to its disk"), now
+            )
         self._is_sending, self._sent_at = call is not None, now
         return call
 

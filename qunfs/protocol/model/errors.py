@@ -9,6 +9,10 @@ class LocalError(QunfsError):
     """This process misused the protocol or was configured wrongly."""
 
 
+class JournalUnwritable(LocalError):
+    """Gathered updates cannot be sent, because the mount's journal can neither note that nor be emptied."""
+
+
 class PeerError(QunfsError):
     """A replica or a client did what a correct one does not do."""
 
