@@ -207,3 +207,16 @@ def test_what_other_clients_do_is_no_reason_to_doubt_others() -> None:
     for _ in range(50):
         trust.reconsider(in_vain=False)
     assert trust.left_out(4)
+
+
+def test_a_liar_that_reorders_the_explanations_is_left_out_all_the_same() -> None:
+    """Server 0 agrees while the other is doubted, and stops when its own turn would come."""
+    trust = Trust(threshold(1))
+    trust.accuse(4, 0)
+    doubted = []
+    for idle in [4] * 6 + [0] * 6:
+        for _ in range(4):
+            trust.agreed(0b111111 & ~(1 << idle))
+        trust.reconsider()
+        doubted += [server for server in range(6) if trust.left_out(server)]
+    assert doubted == [4] * 6 + [0] * 6

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
+from qunfs.protocol.client.lateness import Lateness
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ReplicaHistory
@@ -33,7 +34,7 @@ SETTLE_MIN_S: Final = 0.01
 _HASTY_MAX: Final = 7
 """Doublings of SETTLE_MIN_S: to a little more than PROBE_MAX_S."""
 SLOW_FOR_S: Final = 2.0
-"""How long a server is asked last that missed a probe deadline, or replied much later than others."""
+"""How long a server is asked last that missed a probe deadline, or too often replied much later than others."""
 SLOW_TIMES: Final = 8.0
 """Much later: so many times as late, and by SETTLE_MIN_S at least."""
 _PROBE_ROUND_TRIPS: Final = 8
@@ -179,6 +180,9 @@ class QuorumRpc:
         """Servers that have been late and have not replied in time since, and until when they are asked last."""
         self._silent: set[int] = set()
         """Those that have said nothing at all since."""
+        self._missed: dict[int, float] = {}
+        """When each of these was sent the request whose probe deadline it missed first."""
+        self._lateness = Lateness()
         self.silent_again: list[int] = []
         """Servers that were late, had their time, and were late again with nothing said in between."""
         self._round_trip = _FIRST_ROUND_TRIP_S
@@ -313,6 +317,8 @@ class QuorumRpc:
         for server in late:
             if server in self._silent and self._slow.get(server, now + 1.0) <= now:
                 self.silent_again.append(server)
+            if server not in self._silent:
+                self._missed[server] = phase.asked[server]
             self._silent.add(server)
             self._slow[server] = now + SLOW_FOR_S
         self.counters["probes"] += 1
@@ -387,8 +393,8 @@ class QuorumRpc:
 
         Raises MalformedMessage; the driver then closes the connection.
         """
-        if self._silent:
-            self._silent.discard(server)
+        if self._silent and server in self._silent:
+            self._speaks_again(server, now)
         phase = self._phases.get(number_untrusted(payload))
         asked_at = None if phase is None else phase.asked.get(server)
         if phase is None or asked_at is None:
@@ -404,6 +410,12 @@ class QuorumRpc:
         if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked):
             self._judge(phase, now)
 
+    def _speaks_again(self, server: int, now: float) -> None:
+        """After a short pause it has its place in the preferred quorums back at once."""
+        self._silent.discard(server)
+        if self._lateness.is_excused(server, now - self._missed.pop(server), now):
+            self._slow.pop(server, None)
+
     def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
         """Update the estimate of a round trip, or mark the server as slow.
 
@@ -416,4 +428,5 @@ class QuorumRpc:
             phase.usual_s = taken
             self._round_trip += (taken - self._round_trip) / _SMOOTHING
         elif phase.replies > usual and taken > SLOW_TIMES * phase.usual_s and taken > phase.usual_s + SETTLE_MIN_S:
-            self._slow[server] = now + SLOW_FOR_S
+            if not self._lateness.is_excused(server, taken - phase.usual_s, now):
+                self._slow[server] = now + SLOW_FOR_S

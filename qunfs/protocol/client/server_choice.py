@@ -83,6 +83,8 @@ class Trust:
         self._explanations: list[tuple[int, ...]] = [()]
         """Sets of servers that may be the faulty ones, the most plausible first."""
         self._futile = 0
+        self._attempts: dict[tuple[int, ...], int] = {}
+        """How those futile attempts are spread over the explanations."""
         self._doubted: tuple[int, ...] = ()
         """One of these sets; never so many that no quorum is left."""
         self.suspicion: dict[int, int] = {}
@@ -260,11 +262,18 @@ class Trust:
             self._go_by(self._explain())
         if self._futile and self._futile % (_PATIENCE * self._tried()) == 0:
             self._drop_doubts()
-        self._doubted = self._explanations[self._futile // _PATIENCE % self._tried()]
+        if not self._futile:
+            self._attempts.clear()
+        self._doubted = self._next_explanation()
+        self._attempts[self._doubted] = self._attempts.get(self._doubted, 0) + in_vain
         self._futile += in_vain
         self._preferences.clear()
         self._late.failed(_PATIENCE, self.met_late, self._wall_ns())
         self.met_late = False
+
+    def _next_explanation(self) -> tuple[int, ...]:
+        """The most plausible one that has not had its attempts.  Places would not do: liars can change the order."""
+        return min(self._explanations, key=lambda servers: self._attempts.get(servers, 0) // _PATIENCE)
 
     def _tried(self) -> int:
         return min(_EXPLANATIONS_TRIED, len(self._explanations))

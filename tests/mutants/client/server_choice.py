@@ -175,3 +175,13 @@ def acceptances_weigh_nothing() -> None:
 def rivals_are_held_against_servers() -> None:
     """Malevolent clients have a correct one drop the right explanation."""
     returns(Trust.met_rival, None)
+
+
+@mutant(
+    "each explanation has its attempts",
+    "docs/protocol.md, complaints",
+    f"{TRUST}::test_a_liar_that_reorders_the_explanations_is_left_out_all_the_same",
+)
+def explanations_go_by_their_place() -> None:
+    """A liar moves the right explanation to a place that has had its attempts."""
+    replace(Trust._next_explanation, lambda self: self._explanations[self._futile // 6 % self._tried()])

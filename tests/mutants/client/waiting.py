@@ -1,5 +1,6 @@
 """Broken waiting: for the client's own operations, for buffers, and for silent servers."""
 
+from qunfs.protocol.client.lateness import Lateness
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.state_machine import Client
 from tests.mutants.client._patches import leaves_unchanged
@@ -8,6 +9,9 @@ from tests.mutants.patching import replace, returns
 
 CLIENT = "docs/protocol.md, a client alone"
 
+WAITING = "docs/protocol.md, how long to wait"
+
+LATE = "tests/protocol/test_lateness.py"
 RULES = "tests/protocol/test_rules_client.py"
 
 
@@ -61,3 +65,15 @@ def no_probing() -> None:
 def the_silent_are_waited_for() -> None:
     """A liar that now and then says nothing has a client's turns end before it has done anything."""
     returns(QuorumRpc._limit_wait, None)
+
+
+@mutant("short pauses are waited out", WAITING, f"{LATE}::test_a_pause_now_and_then_leaves_the_quorum_as_it_is")
+def every_pause_changes_the_quorum() -> None:
+    """After each checkpoint, servers fetch objects from each other for seconds."""
+    returns(Lateness.is_excused, False)
+
+
+@mutant("lateness adds up", WAITING, f"{LATE}::test_a_server_that_is_always_late_costs_a_small_share")
+def every_pause_is_excused() -> None:
+    """A liar that is always a little late slows every operation."""
+    returns(Lateness.is_excused, True)

@@ -1,0 +1,66 @@
+"""Whom a client asks when one server of the preferred quorum is late (docs/protocol.md, "How long to wait")."""
+
+import pytest
+
+from qunfs.protocol.client.lateness import Lateness
+from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
+from qunfs.protocol.model.messages import BODY_HEADER, Type
+from qunfs.protocol.model.quorum import threshold
+
+USUAL_S = 0.001
+LATE, SPARE = 2, 5
+
+
+class AnyQuorum(Phase):
+    def message(self, _server):
+        return b""
+
+    def note(self, _alike, _servers):
+        pass
+
+    def take_untrusted(self, server, _payload, _servers):
+        self.replied |= 1 << server
+        self.replies += 1
+
+    def judge(self, _final):
+        return self.replies >= 5 or None
+
+
+def run(delays):
+    """A phase for each delay of the late server; how long all took, and how many began without that server."""
+    rpc, now, without = QuorumRpc(threshold(1)), 0.0, 0
+    for server in range(6):
+        rpc.connected(server, now)
+    for delay in delays:
+        phase = AnyQuorum("any", range(6), ())
+        rpc.start(phase, now)
+        reply = BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number, 1) + b"\0"
+        now += USUAL_S
+        for server in set(phase.asked) - {LATE}:
+            rpc.receive(server, reply, now)
+        if LATE not in phase.asked:
+            without += 1
+            continue
+        now += delay
+        rpc.tick(now)
+        if SPARE in phase.asked:
+            rpc.receive(SPARE, reply, now)
+        rpc.receive(LATE, reply, now)
+    return now, without
+
+
+@pytest.mark.parametrize("pause", [0.02, 0.09])
+def test_a_pause_now_and_then_leaves_the_quorum_as_it_is(pause):
+    _, without = run(([0.0] * 2000 + [pause]) * 5)
+    assert without == 0
+
+
+@pytest.mark.parametrize("delay", [0.012, 0.045, 0.09])
+def test_a_server_that_is_always_late_costs_a_small_share(delay):
+    seconds, _ = run([delay] * 10_000)
+    assert seconds < 10_000 * USUAL_S * 1.1
+
+
+def test_one_pause_counts_once_however_many_operations_wait():
+    lateness = Lateness()
+    assert all(lateness.is_excused(0, 0.04, 7 + reply / 100_000) for reply in range(64))
