@@ -105,10 +105,14 @@ def test_details_change_one_thing_at_a_time(place: Path) -> None:
     assert by_variant["uncached OHS"]["round_trips_per_op"] > 1.9
     assert by_variant["Q/U"]["round_trips_per_op"] < 1.5
     assert by_variant["random quorums"]["peer_bytes_per_op"] > by_variant["Q/U"]["peer_bytes_per_op"]
-    # per request: on a busy machine an operation asks more servers, or asks again
-    sizes = {name: one["wire_bytes_per_op"] / one["requests_per_op"] for name, one in by_variant.items()}
-    assert sizes["no authenticators"] < sizes["Q/U"] - 80  # n MACs of 16 bytes less in each reply, but for one byte
     assert all(one["compiled"] is False for one in made["results"])
+
+
+def test_no_authenticators_saves_their_bytes(place: Path) -> None:
+    """With one server: on a busy machine the histories of several differ, and requests show them all."""
+    made = result("counter", "--details", "--faults", "0", "--clients", "1", *QUICK, "--in", place)
+    sizes = {one["variant"]: one["wire_bytes_per_op"] / one["requests_per_op"] for one in made["results"]}
+    assert sizes["Q/U"] - sizes["no authenticators"] == pytest.approx(2 * 15, abs=10)  # a MAC each way, but for a byte
 
 
 def test_each_nfs_procedure_is_measured(place: Path) -> None:
@@ -143,9 +147,18 @@ def test_postmark_through_fuse_with_its_floor(place: Path) -> None:
     assert passthrough["share_of_this"] == pytest.approx(ours["ops_per_s"] / passthrough["ops_per_s"], rel=0.01)
     for one in (ours, believing):
         assert one["share_of_passthrough"] == pytest.approx(one["ops_per_s"] / passthrough["ops_per_s"], rel=0.01)
-    assert believing["round_trips_per_op"] < ours["round_trips_per_op"] - 0.5  # opens ask no more
     assert ours["kernel_timeout_s"] == 5
     assert ours["server_cpu_us_per_request"]["max"] > 0
+
+
+def test_opens_ask_no_more_with_nocto(place: Path) -> None:
+    """Without delegations, which save the same queries, and with one server, which has no peers to ask."""
+    made = result(
+        "postmark", "--floor", "--faults", "0", "--files", "10", "--transactions", "30", "--timeout", "60",
+        "--attempts", "1", "--also", "nodeleg", "--also", "nodeleg,nocto", "--in", place,
+    )  # fmt: skip
+    trips = {one["variant"]: one["round_trips_per_op"] for one in made["results"]}
+    assert trips["fuse, nodeleg,nocto"] < trips["fuse, nodeleg"] - 0.5
 
 
 def test_postmark_refuses_options_that_would_have_no_effect(tmp_path: Path) -> None:
