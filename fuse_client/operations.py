@@ -17,6 +17,7 @@ request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
 import errno
 import os
 from collections.abc import Sequence
+from contextlib import nullcontext
 from itertools import count
 from typing import Any, Final
 
@@ -280,15 +281,13 @@ class QunfsOperations(pyfuse3.Operations):
     async def flush(self, fh: int) -> None:
         handle = self._handles[fh]
         handle.file.writers.discard(fh)  # here, since the release may come after the program's next call
-        if self._gathering.holds_up_close(handle.file.object):
+        obj = handle.file.object
+        has_gathered = self._gathering.holds_up_close(obj)
+        if has_gathered or handle.file.dirty:
             with interruptible(handle.thread):
-                with self._gathering.deferring(handle.file.object):
+                with self._gathering.deferring(obj) if has_gathered else nullcontext():
                     await self._io.flush(handle.file)
-                await self._gathering.flush()
-        elif handle.file.dirty:
-            with interruptible(handle.thread):
-                await self._io.flush(handle.file)
-                if self._gathering.holds_up_close(handle.file.object):  # a chmod has taken the size along meanwhile
+                if self._gathering.holds_up_close(obj):  # also if a chmod has taken the size along meanwhile
                     await self._gathering.flush()
 
     @handler

@@ -112,6 +112,16 @@ def device_at(mountpoint: Path) -> str | None:
     return device
 
 
+def source_at(mountpoint: Path) -> str | None:
+    """The device name of what is mounted at a path."""
+    wanted, found = str(canonical(mountpoint)), None
+    for row in _rows(MOUNT_TABLE):
+        source, where, *_ = row.split(" ")
+        if _plain(where) == wanted:
+            found = source
+    return found
+
+
 def mounted_below(directory: Path) -> list[Path]:
     """Every mount point in or at a directory, the innermost first."""
     top = canonical(directory)

@@ -27,12 +27,10 @@ def source_naming(contents: Path) -> str:
 
 def folder_named_at(mountpoint: Path) -> Path | None:
     """The contents folder that the mount table has for a mount point."""
-    device = mounts.device_at(followed(mountpoint))
-    for row in os.fsdecode(mounts.MOUNT_DEVICES.read_bytes()).split("\n")[:-1]:
-        _, _, number, *_, source, _ = row.split(" ")
-        if number == device and source.startswith(_SOURCE):
-            return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
-    return None
+    source = mounts.source_at(followed(mountpoint))
+    if source is None or not source.startswith(_SOURCE):
+        return None
+    return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
 
 
 def left_in(folder: Path) -> str | None:

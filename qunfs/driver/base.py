@@ -117,7 +117,7 @@ class Driver(ABC, Generic[M]):
         self._turn_ends = 0.0
         self._yield_fd: int | None = None
         self._asked_last = -1
-        self._gathering = False
+        self._delays_sending = False
         """Whether what is to be sent waits for what others are about to ask."""
         self._runnable = run_queue()
         self._polls: dict[Connection | None, select.poll] = {None: self._poll_of(self._reactor.fileno())}
@@ -306,7 +306,7 @@ class Driver(ABC, Generic[M]):
         waiter = self._waiters[ticket] = _Waiter()
         self._after_activity()
         try:
-            is_alone = len(self._waiters) == 1 and not self._gathering and len(self._runnable) <= _ALONE_TASKS
+            is_alone = len(self._waiters) == 1 and not self._delays_sending and len(self._runnable) <= _ALONE_TASKS
             if is_alone and waiter.completion is None:
                 self._wait_alone(waiter)
             self._wake_pump()
@@ -375,19 +375,19 @@ class Driver(ABC, Generic[M]):
             ready.register(self._yield_fd, select.POLLIN)
         return ready
 
-    def _after_activity(self, may_gather: bool = False) -> None:
+    def _after_activity(self, may_delay: bool = False) -> None:
         """Send what the client has to send and wake the tasks whose operations are complete.
 
-        ``may_gather``: when several tasks are woken, the caller sends after they have asked their next.
+        ``may_delay``: when several tasks are woken, the caller sends after they have asked their next.
         """
         outgoing, completions = self._client.take_output()
-        if may_gather:
-            self._gathering = len(completions) > 1
+        if may_delay:
+            self._delays_sending = len(completions) > 1
         if outgoing:
             last = send_each(self._connections, outgoing)
             if last >= 0:
                 self._asked_last = last
-                if not self._gathering:
+                if not self._delays_sending:
                     self._reactor.flush()
         for completion in completions:
             waiter = self._waiters.get(completion.ticket)
@@ -404,8 +404,8 @@ class Driver(ABC, Generic[M]):
             await self._wait_for_something()
             self._reactor.poll(0)
             self._let_time_pass()
-            self._after_activity(may_gather=True)
-            if self._gathering:
+            self._after_activity(may_delay=True)
+            if self._delays_sending:
                 await self._send_together()
 
     async def _send_together(self) -> None:
@@ -414,7 +414,7 @@ class Driver(ABC, Generic[M]):
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()  # trio may have run this task before those that it has woken
         finally:
-            self._gathering = False
+            self._delays_sending = False
             self._reactor.flush()
 
     async def _wait_for_something(self) -> None:
