@@ -1,11 +1,13 @@
 """From procedures to calls of the update core and back: what all procedures share."""
 
+import copy
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from msgpack import unpackb
 
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
+from qunfs.objects import receipts
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
 from qunfs.objects.state import ATTRIBUTES
 from qunfs.protocol.model.errors import NoRoom
@@ -135,6 +137,20 @@ class Procedures:
         self._core, self._n, self._randbits = core, n, randbits
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
+        self._receipt: tuple[bytes, int] | None = None
+
+    def with_receipt(self, tag: bytes, now_ns: int) -> Self:
+        """The service for one procedure that changes names.  With the same 16 bytes it runs once, whoever calls it."""
+        service = copy.copy(self)
+        service._receipt = (tag, now_ns)
+        return service
+
+    async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
+        """A refusal by a query, unless its reason is that the procedure has taken effect already."""
+        if self._receipt is None or not is_valid(directory):
+            return refusal
+        (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
+        return parse_answer(first.value) if first.value else refusal
 
     def _new_file(self, directory: int) -> int:
         """An id for a file in a directory: it shares the directory's preferred quorum."""
@@ -193,6 +209,8 @@ class Procedures:
             if not is_valid(obj):
                 return Reply(nfsstat3.NFS3ERR_BADHANDLE)
         named = tuple([(obj, type_of(obj)) for obj in {*objects, *more}])
+        if self._receipt is not None and method in receipts.METHODS:
+            method, argument = receipts.ONCE + method, (self._receipt[0], argument)
         try:
             packed = _pack(argument)
         except Unsendable as error:

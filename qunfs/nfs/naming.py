@@ -197,7 +197,7 @@ class NamingProcedures(Procedures):
             if not obj:
                 found = await self._query(cred, "dir.find", dir, name)
                 if not found.ok:
-                    return found
+                    return await self._unless_done(cred, dir, found)
                 obj = found.result[0]
             reply = await self._update(cred, method, (dir, obj), (dir, name, obj), home=dir)
             if reply.status is not nfsstat3.RETRY:

@@ -88,7 +88,7 @@ class RenameProcedures(Procedures):
         if move.moved is None or move.replaced is None:
             refusal = await self._look_up_both(cred, move)
             if refusal is not None:
-                return refusal
+                return await self._unless_done(cred, move.from_dir, refusal)
         assert move.moved is not None and move.replaced is not None  # noqa: PT018 - looked up
         generation: int | None = None
         cycle = False
@@ -99,7 +99,7 @@ class RenameProcedures(Procedures):
             for obj, parent in climbs:
                 climb = await self._climb(cred, move, obj, parent)
                 if not climb.ok:
-                    return climb
+                    return await self._unless_done(cred, move.from_dir, climb)
                 cycle = cycle or climb.result
         argument = (
             move.from_dir,

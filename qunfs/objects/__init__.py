@@ -1,6 +1,18 @@
 """Deterministic Q/U objects: counters, and the directories, attributes and topology that make a namespace."""
 
-from qunfs.objects import attributes, checking, counter, directory, lease, loading, naming, rename, topology, xattr
+from qunfs.objects import (
+    attributes,
+    checking,
+    counter,
+    directory,
+    lease,
+    loading,
+    naming,
+    receipts,
+    rename,
+    topology,
+    xattr,
+)
 from qunfs.objects.registry import REGISTRY
 
 __all__ = [
@@ -12,6 +24,7 @@ __all__ = [
     "lease",
     "loading",
     "naming",
+    "receipts",
     "rename",
     "topology",
     "xattr",

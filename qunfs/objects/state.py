@@ -6,6 +6,9 @@
 ``e`` name                of a directory: the entry of that name
 ``k`` cookie              of a directory: the name of the entry with that cookie, so that READDIR goes on in order
 ``l``                     of a symlink: its target
+``p``                     of a directory: the numbers of its oldest receipt and of the next
+``q`` number              of a directory: time and key of a receipt
+``r`` user tag            of a directory: a receipt, which is time and answer of an NFS call
 ``v``                     of a file made by an exclusive CREATE: the verifier, until the first SETATTR
 ``x`` name                an extended attribute
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
@@ -25,6 +28,9 @@ DIRECTORY_ROW: Final = b"d"
 ENTRY_ROWS: Final = b"e"
 COOKIE_ROWS: Final = b"k"
 TARGET_ROW: Final = b"l"
+RECEIPTS_ROW: Final = b"p"
+RECEIPT_ORDER_ROWS: Final = b"q"
+RECEIPT_ROWS: Final = b"r"
 VERIFIER_ROW: Final = b"v"
 XATTR_ROWS: Final = b"x"
 DUMP_ROW: Final = b"m"

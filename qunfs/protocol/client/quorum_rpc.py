@@ -428,5 +428,6 @@ class QuorumRpc:
             phase.usual_s = taken
             self._round_trip += (taken - self._round_trip) / _SMOOTHING
         elif phase.replies > usual and taken > SLOW_TIMES * phase.usual_s and taken > phase.usual_s + SETTLE_MIN_S:
-            if not self._lateness.is_excused(server, taken - phase.usual_s, now):
+            late_s = taken - phase.usual_s
+            if not self._lateness.is_excused(server, late_s, now):
                 self._slow[server] = now + SLOW_FOR_S
