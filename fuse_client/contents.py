@@ -23,6 +23,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import resource
 import stat
 import uuid
 from pathlib import Path
@@ -41,6 +42,10 @@ _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 SPARES_MAX: Final = 1024
 """Spare files kept: an inode each, and no blocks.  Creations and removals that alternate need a few hundred at most;
 after the removal of a whole tree the rest would lie about for good."""
+
+
+class FolderInUse(LocalError):
+    """Another process has the contents folder."""
 
 
 class ContentStore:
@@ -68,7 +73,7 @@ class ContentStore:
         try:
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            raise LocalError(
+            raise FolderInUse(
                 f"contents folder {folder} is in use by another mount, or by a detached one that programs still use: "
                 "unmount that, end those programs, or be another client (--client), or give this one a folder of its "
                 "own (--contents)"
@@ -196,6 +201,12 @@ class ContentStore:
     def close(self) -> None:
         """Let another mount have the folder."""
         os.close(self._lock_fd)
+
+
+def raise_descriptor_limit() -> None:
+    """Each open file holds a descriptor of its contents."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _is_plain(status: os.stat_result) -> bool:

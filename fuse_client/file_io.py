@@ -65,16 +65,26 @@ class FileIO:
 
     # --- opening and closing ----------------------------------------------------------------------------------------
 
-    async def open(self, obj: int, flags: int, credentials: Credentials, looked_up: bool = False) -> Handle:
+    async def open(
+        self,
+        obj: int,
+        flags: int,
+        credentials: Credentials,
+        looked_up: bool = False,
+        permit: Callable[[fattr3], None] | None = None,
+    ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
         ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
+        ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
         """
         file = self._files.pin(obj)
         try:
             await self._refresh(file, credentials, looked_up)
             writing = flags & os.O_ACCMODE != os.O_RDONLY
-            if writing and not may_write(file.known, credentials):  # the kernel went by older attributes
+            if permit is not None:
+                permit(file.known)
+            elif writing and not may_write(file.known, credentials):  # the kernel went by older attributes
                 raise StatusError(nfsstat3.NFS3ERR_ACCES)
             if flags & os.O_TRUNC:
                 await self.resize(file, sattr3(size=0), credentials)
@@ -133,8 +143,12 @@ class FileIO:
             if file.dirty:
                 await self.flush(file)
         finally:
-            file.handles -= 1
-            self._files.unpin(file)
+            self.abandon(handle)
+
+    def abandon(self, handle: Handle) -> None:
+        """End a handle without reporting anything."""
+        handle.file.handles -= 1
+        self._files.unpin(handle.file)
 
     async def know(self, file: OpenFile, credentials: Credentials) -> None:
         """Have attributes of a file, not older than the attribute time-out."""

@@ -3,7 +3,6 @@
 import errno
 import logging
 import os
-import resource
 import select
 import stat
 import tempfile
@@ -18,7 +17,7 @@ import pyfuse3
 import trio
 
 from fuse_client import interrupts
-from fuse_client.contents import ContentStore
+from fuse_client.contents import ContentStore, raise_descriptor_limit
 from fuse_client.gathering import gathering
 from fuse_client.operations import QunfsOperations
 from qunfs import mounts
@@ -93,7 +92,7 @@ async def serve(
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
     try:
         await _check(mountpoint, contents)
-        _raise_descriptor_limit()
+        raise_descriptor_limit()
         store = ContentStore(contents)
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
@@ -136,12 +135,6 @@ async def _check(mountpoint: Path, contents: Path) -> None:
         raise LocalError(f"{mountpoint}: not a directory; a mount point is an existing directory")
     if kind is not None and kind.startswith("fuse"):
         raise LocalError(f"{mountpoint}: something is mounted there; first: {mounts.ending(mountpoint)}")
-
-
-def _raise_descriptor_limit() -> None:
-    """Each open file holds a descriptor of its contents."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 class _Session:

@@ -48,6 +48,13 @@ class MountRecord:
     """Of the cluster.toml that it goes by."""
     unreached: Sequence[int] = field(default_factory=list)
     """The replicas that it has no connection to."""
+    nfs_clients: Sequence[Mapping[str, Any]] | None = None
+    """Of an NFS server, whose ``mountpoint`` is a URL: who is connected."""
+
+    @property
+    def is_still(self) -> str:
+        """The beginning of a sentence which says that it has not ended."""
+        return f"{self.mountpoint} is still {'mounted' if self.nfs_clients is None else 'served'}"
 
 
 def write_record(cluster: "Cluster", record: MountRecord) -> None:

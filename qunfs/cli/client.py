@@ -101,10 +101,10 @@ def remove(first: First, second: Second = None) -> None:
     _spread(loaded, f"client {name} is removed")
     for record in mounts.records(loaded):
         if record.client == name:
-            say(
-                f"{record.mountpoint} is still mounted as {name} and waits for ever; end it: qunfs umount -z "
-                f"{shlex.quote(record.mountpoint)}"
-            )
+            end = f"qunfs umount -z {shlex.quote(record.mountpoint)}"
+            if record.nfs_clients is not None:
+                end = f"kill {record.pid}"
+            say(f"{record.is_still} as {name} and waits for ever; end it: {end}")
 
 
 @app.command()

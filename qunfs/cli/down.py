@@ -25,4 +25,4 @@ def down(directory: ClusterDirectory) -> None:
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
     for record in mounts.records(loaded):
-        say(f"{record.mountpoint} is still mounted; its operations wait until: qunfs up {shlex.quote(str(directory))}")
+        say(f"{record.is_still}; its operations wait until: qunfs up {shlex.quote(str(directory))}")

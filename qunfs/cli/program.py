@@ -11,7 +11,7 @@ import qunfs
 GROUPS: Final = ("client", "server", "bench")
 """Modules with several commands, which their ``app`` has."""
 COMMANDS: Final = (
-    *("init", "up", "down", "reload", "serve", "mount", "umount", "status", "rebuild", "fsck"),
+    *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "rebuild", "fsck"),
     *("dump", "load", "bundle", "demo"),
     *GROUPS,
 )

@@ -117,7 +117,12 @@ def status(
         out.print(
             f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}",
             soft_wrap=True,
+            markup=False,
+            emoji=False,
         )
+        for one in record.nfs_clients or ():
+            used = f"{counted(one['connections'], 'connection')}, {counted(one['calls'], 'call')}"
+            out.print(f"  NFS client {one['address']}: {used}", markup=False, emoji=False)
     for record in abandoned:
         point = Path(record.mountpoint)
         out.print(
@@ -161,7 +166,7 @@ def _is_detached(record: "MountRecord") -> bool:
     """Whether a mount has left its mount point and serves those that still work in it."""
     from qunfs import mounts
 
-    return mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
+    return record.nfs_clients is None and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
 
 
 def replica_rows(

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from qunfs import mounts
-from qunfs.cli import mount_process
+from qunfs.cli import client_process, mount_process
 from qunfs.cli.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
@@ -89,7 +89,7 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(mounts, "write_record", full)
-    monkeypatch.setattr(mount_process, "RECORD_SECONDS", 0.001)
+    monkeypatch.setattr(client_process, "RECORD_SECONDS", 0.001)
     core = SimpleNamespace(
         waiting=lambda: None,
         statistics=lambda: {"operations": len(tried)},

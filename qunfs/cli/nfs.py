@@ -1,0 +1,67 @@
+"""``qunfs nfs``: serve a cluster's file system to NFS clients."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.protocol.model.errors import LocalError
+
+
+def nfs(
+    directory: ClusterDirectory,
+    listen: Annotated[
+        str, typer.Option(metavar="ADDRESS:PORT", help="Where to listen; port 0 takes a free one.")
+    ] = "127.0.0.1:2049",
+    client: ClientName = None,
+    contents: Annotated[
+        Path | None,
+        typer.Option(metavar="PATH", help="Local directory for file contents; DIR/clients/NAME/contents by default."),
+    ] = None,
+    export: Annotated[
+        list[str] | None,
+        typer.Option(metavar="LINE", help="'PATH CLIENT(OPTIONS)...', as in /etc/exports; may be repeated."),
+    ] = None,
+    exports: Annotated[Path | None, typer.Option(metavar="FILE", help="A file of such lines.")] = None,
+    standby: Annotated[
+        bool, typer.Option("--standby", help="Wait until the contents folder is free, then take over.")
+    ] = False,
+    nodeleg: Annotated[
+        bool, typer.Option("--nodeleg", help="Hold no delegations, so that no other client waits for this one.")
+    ] = False,
+    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+) -> None:
+    """Serve a cluster over NFS.
+
+    It speaks NFS version 3 over TCP, in the foreground until Ctrl-C or SIGTERM, and prints the command that mounts it.
+    Without --export or --exports, all of the file system is open to every user of this machine, and to nobody else.
+
+    Options of an export: ro (default) or rw, root_squash (default) or no_root_squash, all_squash, anonuid=N, anongid=N,
+    secure (default: only ports below 1024) or insecure, manage_gids (take users' groups from this machine).
+
+    \b
+    Example:
+      qunfs nfs c
+      qunfs nfs c --listen 192.0.2.1:2049 --export '/home 192.0.2.0/24(rw)'
+
+    Exit codes: 0 stopped by a signal, 1 could not serve (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.cli.nfs_process import NfsRequest, serve
+    from qunfs.nfsd.exports import DEFAULT, Exports, parse_line, read_file
+    from qunfs.nfsd.server import parse_listen
+    from qunfs.paths import absolute
+
+    try:
+        host, port = parse_listen(listen)
+        given = [one for line in export or ([] if exports else [DEFAULT]) for one in parse_line(line)]
+    except LocalError as error:
+        raise typer.BadParameter(str(error)) from error
+    given += read_file(exports) if exports else []
+    if not given:
+        raise typer.BadParameter(f"--export: exports nothing; give a line like: {DEFAULT}")
+    loaded = cluster.load(directory)
+    name = loaded.client(client).name
+    folder = loaded.contents_directory(name) if contents is None else absolute(contents)
+    serve(NfsRequest(loaded, name, folder, wait, host, port, Exports(given), standby, not nodeleg))

@@ -1,0 +1,144 @@
+"""The process of an NFS server: client, service and connections together, and what it tells its operator."""
+
+import contextlib
+import ipaddress
+import logging
+import os
+import secrets
+import shlex
+import time
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
+from fuse_client.errors import StatusError
+from fuse_client.gathering import gathering
+from qunfs import garbage_collection, mounts
+from qunfs.cli.client_process import await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
+from qunfs.cli.clocks import ask_for_clocks
+from qunfs.cli.mount_reports import Announcer
+from qunfs.cli.output import log_to_standard_error
+from qunfs.cli.throttle import Throttle
+from qunfs.cluster import Cluster
+from qunfs.delegation.holder import Mode
+from qunfs.driver.holder import HoldingClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfsd.access import Access
+from qunfs.nfsd.exports import Exports
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.handles import load_key
+from qunfs.nfsd.server import NfsServer, listen
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger("qunfs.nfs")
+
+_STANDBY_LOOK_S: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class NfsRequest:
+    """What to serve where."""
+
+    cluster: Cluster
+    client: str
+    contents: Path
+    wait_seconds: float
+    host: str
+    port: int
+    exports: Exports
+    standby: bool
+    delegations: bool
+
+
+def serve(request: NfsRequest) -> None:
+    """Until SIGTERM or SIGINT.  Raises LocalError."""
+    access = Access(request.exports, load_key(request.cluster.directory))
+    throttle = log_to_standard_error()
+    raise_descriptor_limit()
+    try:
+        trio.run(_run, request, access, throttle)
+    except BaseExceptionGroup as group:
+        raise expected_error(group) from None
+    finally:
+        throttle.tell(at_the_end=True)
+        mounts.remove_record(request.cluster, os.getpid())
+
+
+async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
+    core = HoldingClient(request.cluster, request.client, REGISTRY)
+    async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
+        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
+        nursery.start_soon(tell_counts, throttle)
+        service = MetadataService(core, request.cluster.n, secrets.randbits)
+        await await_quorum(core, service, request.client, request.wait_seconds, Announcer(None))
+        for line in await ask_for_clocks(core):
+            log.warning("%s", line)
+        mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
+        with contextlib.closing(await _contents(request)) as store:
+            async with gathering(core, mode, request.contents, store.identity) as gathered:
+                await gathered.recover(service, store)
+                own = Credentials(os.getuid(), os.getgid())
+                await _serve(request, core, NfsServer(service, access, FileData(service, store, gathered), own))
+
+
+async def _contents(request: NfsRequest) -> ContentStore:
+    has_said = False
+    while True:
+        try:
+            return ContentStore(request.contents)
+        except FolderInUse:
+            if not request.standby:
+                raise
+        if not has_said:
+            log.info("standing by until %s is free", request.contents)
+            has_said = True
+        await trio.sleep(_STANDBY_LOOK_S)
+
+
+async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer) -> None:
+    await _warn(request, server)
+    with listen(request.host, request.port) as listener:
+        host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
+        url = f"nfs://{host}:{port}"
+        record = mounts.MountRecord(
+            os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
+        )
+        core.yield_to(server.connections.fileno())
+        garbage_collection.collect_rarely()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                keep_record, request.cluster, core, lambda: replace(record, nfs_clients=server.connections.clients())
+            )
+            log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
+            print(_mount_command(request, host, port), flush=True)
+            await server.serve(listener)
+
+
+async def _warn(request: NfsRequest, server: NfsServer) -> None:
+    """Of what the operator may not have meant."""
+    exports = [export for same in request.exports.by_path.values() for export in same]
+    if not ipaddress.ip_address(request.host).is_loopback:
+        log.warning(
+            "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
+            "use it on a trusted network only",
+            request.host,
+        )
+        if all(export.network.is_loopback for export in exports):
+            log.warning("nothing is exported to other machines: add --export '/ NETWORK(rw)'")
+    if any(export.network.is_loopback and not export.secure for export in exports):
+        log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
+    for path in request.exports.by_path:
+        try:
+            await server.mounts.root_of(path)
+        except StatusError as error:
+            log.warning("export %s cannot be mounted (%s): make it a directory", os.fsdecode(path), error)
+
+
+def _mount_command(request: NfsRequest, host: str, port: int) -> str:
+    name = "HOST" if ipaddress.ip_address(request.host).is_unspecified else host
+    source = shlex.quote(f"{name}:{next(iter(request.exports.by_path)).decode(errors='replace')}")
+    return f"mount -t nfs -o vers=3,tcp,port={port},mountport={port},nolock {source} /mnt"

@@ -1,0 +1,98 @@
+"""Whether a call is let in, and as whom.  Every call is checked, since a handle outlives the right to use it."""
+
+import logging
+import os
+import pwd
+import time
+from typing import Final, NamedTuple
+
+import trio
+
+from fuse_client.errors import StatusError
+from qunfs.nfs.types import nfsstat3
+from qunfs.nfsd.exports import Export, Exports
+from qunfs.nfsd.handles import Handles
+from qunfs.nfsd.rpc import RpcCall
+from qunfs.objects.attributes import ID_MAX
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.recent_cache import Recent
+
+log = logging.getLogger("qunfs.nfs")
+
+GROUPS_KEPT_S: Final = 60.0
+_USERS_KEPT: Final = 4096
+
+
+class Grant(NamedTuple):
+    """An object that a call may name, and the user for whom the replicas then check permissions."""
+
+    obj: int
+    credentials: Credentials
+    export: Export
+    root: int
+    fsid: int
+
+
+class Access:
+    """Applies the exports.  Methods raise StatusError."""
+
+    def __init__(self, exports: Exports, key: bytes) -> None:
+        self.exports: Final = exports
+        self.handles: Final = Handles(key, exports.by_path)
+        self._groups: Recent[int, tuple[float, tuple[int, ...]]] = Recent(_USERS_KEPT)
+
+    async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False) -> Grant:
+        """Check a handle in a call."""
+        path, root, obj = self.handles.open_untrusted(handle)
+        export = self.exports.find(path, call.peer.address)
+        if export is None:
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        credentials = await self.user(call, export)
+        if to_change and not export.writable:
+            raise StatusError(nfsstat3.NFS3ERR_ROFS)
+        return Grant(obj, credentials, export, root, self.handles.fsid[path])
+
+    def beside(self, grant: Grant, handle: bytes) -> int:
+        """The object of a call's second handle, which must be of the same export."""
+        path, root, obj = self.handles.open_untrusted(handle)
+        if (path, root) != (grant.export.path, grant.root):
+            raise StatusError(nfsstat3.NFS3ERR_XDEV)
+        return obj
+
+    def handle(self, grant: Grant, obj: int) -> bytes:
+        """The handle of an object that a call has found or made."""
+        return self.handles.make(grant.export.path, grant.root, obj)
+
+    async def user(self, call: RpcCall, export: Export) -> Credentials:
+        """The caller as an export maps it."""
+        if export.secure and not call.peer.is_privileged:
+            log.warning("%s calls from a port above 1023: add insecure to the export's options", call.peer.address)
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        if call.credentials is None or export.all_squash:
+            return Credentials(export.anonuid, export.anongid)
+        uid, gid, groups = call.credentials
+        lowest = 1 if export.root_squash else 0
+        if not lowest <= uid <= ID_MAX:
+            uid = export.anonuid
+        if export.manage_gids:
+            groups = await self._groups_of(uid)
+        gid, *others = [group if lowest <= group <= ID_MAX else export.anongid for group in (gid, *groups)]
+        return Credentials(uid, gid, tuple(others))
+
+    async def _groups_of(self, uid: int) -> tuple[int, ...]:
+        known = self._groups.get(uid)
+        if known is None or known[0] < time.monotonic():
+            groups = await trio.to_thread.run_sync(groups_here, uid, abandon_on_cancel=True)  # it may ask LDAP
+            known = (time.monotonic() + GROUPS_KEPT_S, groups)
+            self._groups.put(uid, known)
+        return known[1]
+
+
+def groups_here(uid: int) -> tuple[int, ...]:
+    """The groups that this machine knows a user to be in."""
+    try:
+        user = pwd.getpwuid(uid)
+    except KeyError:
+        return ()
+    return tuple(os.getgrouplist(user.pw_name, user.pw_gid)[: DEFAULT_LIMITS.groups_max])

@@ -1,0 +1,48 @@
+"""Calls that a client repeats.  This server remembers its own replies; receipts cover other servers and restarts."""
+
+import time
+from collections import OrderedDict
+from hashlib import blake2b
+from typing import Final
+
+import trio
+
+from qunfs.nfsd.rpc import Procedure, RpcCall
+from qunfs.objects.receipts import KEPT_NS, TAG_BYTES
+
+KEPT: Final = 16_384
+"""Replies, of about 300 bytes each."""
+_KEPT_S: Final = KEPT_NS / 1e9
+
+
+def tag_of(call: RpcCall) -> bytes:
+    """The same for a call and its repetitions, before its arguments are read.  Not the port: NAT changes that."""
+    caller = (str(call.peer.address), call.machine, call.xid, call.procedure, *(call.credentials or ()))
+    return blake2b(repr(caller).encode() + call.arguments.rest(), digest_size=TAG_BYTES).digest()
+
+
+class Duplicates:
+    """Recent replies, and the calls that are running."""
+
+    def __init__(self) -> None:
+        self._running: dict[tuple[bytes, bool], trio.Event] = {}
+        self._replies: OrderedDict[tuple[bytes, bool], tuple[float, bytes]] = OrderedDict()
+
+    async def once(self, procedure: Procedure, call: RpcCall) -> bytes:
+        """Run a procedure, unless the same call is running or has been answered.  An exception is no answer."""
+        key = (tag_of(call), call.peer.is_privileged)  # a reply is not for those whom a secure export keeps out
+        while key in self._running:
+            await self._running[key].wait()
+        known = self._replies.get(key)
+        if known is not None and time.monotonic() < known[0]:
+            return known[1]
+        self._running[key] = trio.Event()
+        try:
+            reply = await procedure(call)
+        finally:
+            self._running.pop(key).set()
+        self._replies.pop(key, None)
+        self._replies[key] = (time.monotonic() + _KEPT_S, reply)
+        if len(self._replies) > KEPT:
+            self._replies.popitem(last=False)
+        return reply

@@ -1,0 +1,168 @@
+"""What is exported to whom: a part of the syntax of exports(5), with its defaults."""
+
+import codecs
+import difflib
+import ipaddress
+import os
+import re
+import shlex
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs.nfsd.rpc import Address
+from qunfs.objects.attributes import ID_MAX
+from qunfs.protocol.model.errors import LocalError
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+DEFAULT: Final = "/ localhost(rw,no_root_squash,insecure)"
+NOBODY: Final = 65534
+PATH_BYTES_MAX: Final = 1024
+"""MNTPATHLEN of RFC 1813."""
+FILE_BYTES_MAX: Final = 256 * 1024
+
+_NAMED: Final = {"*": ("0.0.0.0/0", "::/0"), "localhost": ("127.0.0.0/8", "::1")}
+_CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
+_NUMBER: Final = re.compile(r"[0-9]{1,10}")
+_IDS: Final = ("anonuid", "anongid")
+_FLAGS: Final[dict[str, dict[str, bool]]] = {
+    "ro": {"writable": False},
+    "rw": {"writable": True},
+    "root_squash": {"root_squash": True},
+    "no_root_squash": {"root_squash": False},
+    "all_squash": {"all_squash": True},
+    "no_all_squash": {"all_squash": False},
+    "secure": {"secure": True},
+    "insecure": {"secure": False},
+    "manage_gids": {"manage_gids": True},
+    "sync": {},  # these three are how it always is
+    "no_subtree_check": {},
+    "sec=sys": {},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """What the clients of one network may do below one path."""
+
+    path: bytes
+    network: Network
+    writable: bool = False
+    root_squash: bool = True
+    all_squash: bool = False
+    secure: bool = True
+    """Whether calls must come from a port below 1024, which only the client's superuser can use."""
+    manage_gids: bool = False
+    anonuid: int = NOBODY
+    anongid: int = NOBODY
+
+
+class Exports:
+    """All exports of a server."""
+
+    def __init__(self, exports: Iterable[Export]) -> None:
+        self.by_path: Final[dict[bytes, list[Export]]] = {}
+        for export in sorted(exports, key=lambda one: -one.network.prefixlen):
+            self.by_path.setdefault(export.path, []).append(export)
+
+    def find(self, path: bytes, address: Address) -> Export | None:
+        """Of the exports of exactly this path to an address, that to the smallest network."""
+        return next((export for export in self.by_path.get(path, ()) if address in export.network), None)
+
+    def above(self, path: bytes, address: Address) -> Export | None:
+        """The innermost export to an address that a path lies in."""
+        names = names_in(path)
+        found = (self.find(joined(names[:depth]), address) for depth in range(len(names), -1, -1))
+        return next(filter(None, found), None)
+
+    def admits(self, address: Address) -> bool:
+        """Whether anything is exported to an address."""
+        return any(self.find(path, address) for path in self.by_path)
+
+
+def names_in(path: bytes) -> list[bytes]:
+    """The names on the way from the root."""
+    return [name for name in path.split(b"/") if name not in (b"", b".")]
+
+
+def joined(names: list[bytes]) -> bytes:
+    """The path with these names."""
+    return b"/" + b"/".join(names)
+
+
+def read_file(path: Path) -> list[Export]:
+    """The exports in a file.  Raises LocalError."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}; --exports names a file with lines like: {DEFAULT}") from error
+    if len(data) > FILE_BYTES_MAX:
+        raise LocalError(f"{path}: larger than {FILE_BYTES_MAX // 1024} KiB; name networks instead of single hosts")
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        data = data.decode("utf-16", "replace").encode()
+    if b"\0" in data:
+        raise LocalError(f"{path}: not text; save it as UTF-8")
+    exports: list[Export] = []
+    begun = ""
+    for number, raw in enumerate([*data.removeprefix(codecs.BOM_UTF8).splitlines(), b""], 1):
+        line = os.fsdecode(raw).strip()
+        if line.endswith("\\") and not line.startswith("#"):
+            begun += line[:-1] + " "
+        else:
+            exports += parse_line(begun + line, f"{path}, line {number}")
+            begun = ""
+    if not exports:
+        raise LocalError(f"{path}: exports nothing; add a line like: {DEFAULT}")
+    return exports
+
+
+def parse_line(line: str, where: str = "--export") -> list[Export]:
+    """``PATH CLIENT(OPTION,...) ...``.  Raises LocalError, which begins with ``where``."""
+    try:
+        words = shlex.split(line, comments=True)
+        return list(_exports_of(*words)) if words else []
+    except ValueError as error:
+        raise LocalError(f"{where}: {error}") from error
+
+
+def _exports_of(text: str, *clients: str) -> Iterator[Export]:
+    names = names_in(os.fsencode(text))
+    if not text.startswith("/") or b".." in names or len(joined(names)) > PATH_BYTES_MAX:
+        raise ValueError(f"{text[:80]!r}: a path begins with /, has no .. and is at most {PATH_BYTES_MAX} bytes long")
+    if not clients:
+        raise ValueError(f"{text!r} is exported to nobody: add a client, such as 192.0.2.0/24(rw)")
+    for client in clients:
+        found = _CLIENT.fullmatch(client.lower())
+        if found is None:
+            raise ValueError(f"{client[:80]!r}: write CLIENT(OPTION,OPTION) without blanks, such as 192.0.2.0/24(rw)")
+        options = _options(found[2] or "")
+        for network in _NAMED.get(found[1], (found[1],)):
+            yield Export(joined(names), _network(network), **options)
+
+
+def _network(text: str) -> Network:
+    try:
+        return ipaddress.ip_network(text, strict=False)
+    except ValueError:
+        raise ValueError(f"{text[:80]!r}: give an address, a network, localhost or *; names are not resolved") from None
+
+
+def _options(text: str) -> dict[str, Any]:
+    options: dict[str, Any] = {}
+    for option in filter(None, text.split(",")):
+        name, _, value = option.partition("=")
+        if name in _IDS:
+            if not _NUMBER.fullmatch(value) or int(value) > ID_MAX:
+                raise ValueError(f"{option[:80]}: give a number from 0 to {ID_MAX}")
+            options[name] = int(value)
+        elif option in _FLAGS:
+            options |= _FLAGS[option]
+        else:
+            known = [*_FLAGS, *_IDS]
+            near = difflib.get_close_matches(name[:80], known, 1)
+            advice = f"did you mean {near[0]}?" if near else f"the options are {', '.join(known)}"
+            raise ValueError(f"unknown option {option[:80]!r}; {advice}")
+    return options

@@ -1,0 +1,196 @@
+"""Contents for a protocol without open and close, from the same code as a mount's.
+
+A file is open for the length of a call.  After an UNSTABLE write it stays open until COMMIT, or for a moment.  If such
+writes may have been lost, the verifier changes, and clients send them again.
+"""
+
+import contextlib
+import os
+import time
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Final
+
+import trio
+
+from fuse_client.attributes import AttributeCache
+from fuse_client.contents import ContentStore
+from fuse_client.errors import StatusError, check
+from fuse_client.file_io import FileIO
+from fuse_client.files import Files, Handle, OpenFile, may_write
+from fuse_client.gathering import Gathering
+from fuse_client.name_cache import NameCache
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
+from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
+from qunfs.objects.permissions import EXECUTE, READ, granted, is_superuser
+from qunfs.protocol.model.operation import Credentials
+
+REPORT_AFTER_S: Final = 2.0
+"""When the replicas hear of writes that no COMMIT follows."""
+UNSTABLE_FILES_MAX: Final = 256
+"""Each holds a descriptor.  Writes to further files are made stable at once."""
+_ATTRIBUTES_KEPT: Final = 4096
+
+Permit = Callable[[Credentials, fattr3], None]
+
+
+class FileData:
+    """Reads, writes and sizes.  Methods raise what :mod:`statuses` expects."""
+
+    def __init__(self, service: MetadataService, contents: ContentStore, gathering: Gathering | None = None) -> None:
+        self._service = service
+        self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
+        self._files = Files(contents, self._cache, NameCache(lifetime_s=0.0, now=self._cache.now), gathering=gathering)
+        self._io = FileIO(service, contents, self._files, self._files.longer.discard)
+        self._unstable: dict[OpenFile, float] = {}
+        """With the time of the last write."""
+        self.statvfs: Final = contents.statvfs
+        self.verifier = os.urandom(VERIFIER_BYTES)
+
+    def shown(self, attributes: fattr3 | None) -> fattr3 | None:
+        """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""
+        if attributes is None:
+            return None
+        newest = self._cache.newest(attributes.fileid)
+        return self._files.seen_here(newest[0] if newest and newest[0].ctime > attributes.ctime else attributes)
+
+    def lost_link(self, attributes: fattr3 | None) -> None:
+        """An object has lost a name, perhaps its last."""
+        if attributes is not None and attributes.type is ftype3.NF3REG and attributes.nlink == 0:
+            self._files.removed(attributes.fileid, attributes)
+
+    async def read(self, who: Credentials, obj: int, offset: int, count: int) -> tuple[bytes, fattr3]:
+        """Bytes from an offset; fewer only at the end."""
+        async with self._opened(who, obj, os.O_RDONLY, _require_readable) as handle:
+            count = min(count, handle.file.size - offset)
+            data = self._io.read(handle, offset, count) if count > 0 else b""
+            return data, self._now(handle.file)
+
+    async def write(self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool) -> tuple[bool, wcc_data]:
+        """Change bytes; whether they have been made stable."""
+        if offset + len(data) > FILE_BYTES_MAX:
+            raise StatusError(nfsstat3.NFS3ERR_FBIG)
+        async with self._opened(who, obj, os.O_RDWR, _require_writable) as handle:
+            file = handle.file
+            stable = stable or (file not in self._unstable and len(self._unstable) >= UNSTABLE_FILES_MAX)
+            async with file.lock:  # no kernel keeps it apart from a truncation
+                before = self._now(file)
+                if data:
+                    self._keep_open(file)
+                    self._io.write(handle, offset, data)
+                written = self._now(file)
+            if stable:
+                await self._make_stable(handle)
+            return stable, _wcc(before, written, self._now(file))
+
+    async def commit(self, who: Credentials, obj: int) -> wcc_data:
+        """Make all writes stable.  That needs no permission: they had it."""
+        async with self._opened(who, obj, os.O_RDONLY, _require_regular) as handle:
+            before = self._now(handle.file)
+            await self._make_stable(handle)
+            return _wcc(before, before, self._now(handle.file))
+
+    async def setattr(self, who: Credentials, obj: int, new: sattr3, guard: int | None = None) -> wcc_data:
+        """SETATTR of any object.  Earlier writes are reported first, or they would overwrite its times later."""
+        with self._files.using(obj) as file:
+            await self._io.flush(file)
+            if new.size is None:
+                result = await self._service.setattr(who, obj, new, guard)
+                check(result.status)
+                wcc = result.obj_wcc
+            else:
+                await self._io.know(file, who)
+                _require_writable(who, file.known)
+                if new.size > FILE_BYTES_MAX:
+                    raise StatusError(nfsstat3.NFS3ERR_FBIG)
+                await self._io.resize(file, new, who, guard=guard)
+                _require_present(file)
+                wcc = wcc_data(None, file.known)
+            if new.atime is not None:
+                self._files.forget_atime(obj)
+            return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
+
+    async def report_idle(self) -> None:
+        """Until cancelled: tell the replicas of files that are no longer being written."""
+        while True:
+            await trio.sleep(REPORT_AFTER_S / 2)
+            for file, written in list(self._unstable.items()):
+                if written + REPORT_AFTER_S < time.monotonic():
+                    try:
+                        await self._io.flush(file)
+                    except EXPECTED as error:
+                        status_of(error)
+                        self._give_up(file)
+                    if not file.dirty or file.removed:
+                        self._let_go(file)
+
+    async def close(self) -> None:
+        """Report all writes, as far as the replicas answer."""
+        await self._io.close()
+
+    @contextlib.asynccontextmanager
+    async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
+        handle = await self._io.open(obj, flags, who, permit=partial(permit, who))
+        try:
+            _require_present(handle.file)
+            yield handle
+        finally:
+            self._io.abandon(handle)
+
+    def _now(self, file: OpenFile) -> fattr3:
+        return self._files.seen_here(file.known)
+
+    async def _make_stable(self, handle: Handle) -> None:
+        try:
+            await self._io.fsync(handle)
+        except EXPECTED:
+            self._give_up(handle.file)
+            raise
+        if not handle.file.dirty:
+            self._let_go(handle.file)
+        _require_present(handle.file)
+
+    def _keep_open(self, file: OpenFile) -> None:
+        if file not in self._unstable:
+            self._files.pin(file.object)
+        self._unstable[file] = time.monotonic()
+
+    def _let_go(self, file: OpenFile) -> None:
+        if self._unstable.pop(file, None) is not None:
+            self._files.unpin(file)
+
+    def _give_up(self, file: OpenFile) -> None:
+        self.verifier = os.urandom(VERIFIER_BYTES)
+        self._let_go(file)
+
+
+def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
+    """A client keeps its cache if it had ``before``, so that is told only if nobody else has changed the file."""
+    is_alone = (expected.size, expected.mtime, expected.ctime) == (after.size, after.mtime, after.ctime)
+    return wcc_data(wcc_attr(before.size, before.mtime, before.ctime) if is_alone else None, after)
+
+
+def _require_present(file: OpenFile) -> None:
+    if file.removed:
+        raise StatusError(nfsstat3.NFS3ERR_STALE)
+
+
+def _require_regular(_who: Credentials, attributes: fattr3) -> None:
+    if attributes.type is not ftype3.NF3REG:
+        raise StatusError(nfsstat3.NFS3ERR_ISDIR if attributes.type is ftype3.NF3DIR else nfsstat3.NFS3ERR_INVAL)
+
+
+def _require_readable(who: Credentials, attributes: fattr3) -> None:
+    """The owner may have opened it under another mode, and to run a program is to read it (RFC 1813, section 4.4)."""
+    _require_regular(who, attributes)
+    by_mode = granted(attributes.mode, attributes.uid, attributes.gid, who) & (READ | EXECUTE)
+    if not (by_mode or is_superuser(who) or who.uid == attributes.uid):
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)
+
+
+def _require_writable(who: Credentials, attributes: fattr3) -> None:
+    _require_regular(who, attributes)
+    if not (may_write(attributes, who) or who.uid == attributes.uid):
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)

@@ -1,0 +1,98 @@
+"""The MOUNT program, version 3 (RFC 1813, appendix I): from a path to its first handle."""
+
+import logging
+import os
+from typing import Final
+
+from fuse_client.errors import StatusError, check
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.nfsd.access import Access
+from qunfs.nfsd.exports import PATH_BYTES_MAX, joined, names_in
+from qunfs.nfsd.rpc import AUTH_SYS, Address, Program, RpcCall
+from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.xdr import linked, opaque, uint, uints
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger("qunfs.nfs")
+
+MOUNT_PROGRAM: Final = 100005
+MOUNT_V3: Final = 3
+LISTED_MAX: Final = 256
+"""Mounts that DUMP tells.  The list is only a hint, since clients need not say when they unmount."""
+
+_MOUNTSTAT3: Final = (
+    nfsstat3.NFS3ERR_NOENT,
+    nfsstat3.NFS3ERR_ACCES,
+    nfsstat3.NFS3ERR_NOTDIR,
+    nfsstat3.NFS3ERR_INVAL,
+    nfsstat3.NFS3ERR_NAMETOOLONG,
+)
+
+
+class Mounts:
+    """``own`` is the server's user, who finds the roots of exports: clients need not be able to search above them."""
+
+    def __init__(self, service: MetadataService, access: Access, own: Credentials) -> None:
+        self._service, self._access, self._own = service, access, own
+        self._listed: dict[tuple[Address, bytes], None] = {}
+        procedures = (self._mnt, self._dump, self._umnt, self._umntall, self._export)
+        self.program: Final = Program(MOUNT_PROGRAM, MOUNT_V3, dict(enumerate(procedures, 1)))
+
+    async def root_of(self, path: bytes) -> int:
+        """The directory at an exported path.  Raises StatusError."""
+        return await self._walk(self._own, ROOT, names_in(path))
+
+    async def _walk(self, who: Credentials, directory: int, names: list[bytes]) -> int:
+        for name in names:
+            found = await self._service.lookup(who, directory, name)
+            check(found.status)
+            directory = found.object
+        if not is_directory(directory):
+            raise StatusError(nfsstat3.NFS3ERR_NOTDIR)
+        return directory
+
+    async def _mnt(self, call: RpcCall) -> bytes:
+        path = _read_path(call)
+        try:
+            handle = await self._handle_of(call, path)
+        except EXPECTED as error:
+            status = status_of(error)
+            log.warning("%s cannot mount %r: %s", call.peer.address, os.fsdecode(path), status.name)
+            return uint(status if status in _MOUNTSTAT3 else nfsstat3.NFS3ERR_IO)
+        log.info("%s mounts %r", call.peer.address, os.fsdecode(path))
+        self._listed[call.peer.address, path] = None
+        if len(self._listed) > LISTED_MAX:
+            del self._listed[next(iter(self._listed))]
+        return uint(nfsstat3.NFS3_OK) + opaque(handle) + uints(1, AUTH_SYS)
+
+    async def _handle_of(self, call: RpcCall, path: bytes) -> bytes:
+        export, names = self._access.exports.above(path, call.peer.address), names_in(path)
+        if export is None or b".." in names:
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        who, root = await self._access.user(call, export), await self.root_of(export.path)
+        below = names[len(names_in(export.path)) :]
+        return self._access.handles.make(export.path, root, await self._walk(who, root, below))
+
+    async def _dump(self, call: RpcCall) -> bytes:
+        seen = [(who, path) for who, path in self._listed if self._access.exports.above(path, call.peer.address)]
+        return linked([opaque(str(who).encode()) + opaque(path) for who, path in seen])
+
+    async def _umnt(self, call: RpcCall) -> bytes:
+        self._listed.pop((call.peer.address, _read_path(call)), None)
+        return b""
+
+    async def _umntall(self, call: RpcCall) -> bytes:
+        self._listed = {mount: None for mount in self._listed if mount[0] != call.peer.address}
+        return b""
+
+    async def _export(self, call: RpcCall) -> bytes:
+        """Only what is exported to the caller."""
+        exports = self._access.exports
+        own = filter(None, [exports.find(path, call.peer.address) for path in exports.by_path])
+        return linked([opaque(export.path) + linked([opaque(str(export.network).encode())]) for export in own])
+
+
+def _read_path(call: RpcCall) -> bytes:
+    return joined(names_in(call.arguments.opaque(PATH_BYTES_MAX)))

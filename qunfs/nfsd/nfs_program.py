@@ -1,0 +1,56 @@
+"""The NFS program, version 3: its table of procedures."""
+
+from functools import partial
+from typing import Final
+
+from qunfs.nfs.service import MetadataService
+from qunfs.nfsd.access import Access
+from qunfs.nfsd.duplicates import Duplicates
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.nfs_queries import Queries
+from qunfs.nfsd.nfs_updates import Updates
+from qunfs.nfsd.rpc import Procedure, Program, RpcCall
+from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.xdr import FALSE, uint
+
+NFS_PROGRAM: Final = 100003
+NFS_V3: Final = 3
+
+_NO_ATTRIBUTES: Final = FALSE
+_NO_WCC: Final = FALSE + FALSE
+
+
+def nfs_program(service: MetadataService, access: Access, data: FileData) -> Program:
+    """The procedures in the order of RFC 1813, each with what follows the status when it raises an error."""
+    queries, updates, once = Queries(service, access, data), Updates(service, access, data), Duplicates().once
+    table: list[tuple[Procedure, bytes]] = [
+        (queries.getattr, b""),
+        (partial(once, updates.setattr), _NO_WCC),
+        (queries.lookup, _NO_ATTRIBUTES),
+        (queries.access, _NO_ATTRIBUTES),
+        (queries.readlink, _NO_ATTRIBUTES),
+        (queries.read, _NO_ATTRIBUTES),
+        (partial(once, updates.write), _NO_WCC),
+        (partial(once, updates.create), _NO_WCC),
+        (partial(once, updates.mkdir), _NO_WCC),
+        (partial(once, updates.symlink), _NO_WCC),
+        (partial(once, updates.mknod), _NO_WCC),
+        (partial(once, updates.remove), _NO_WCC),
+        (partial(once, updates.rmdir), _NO_WCC),
+        (partial(once, updates.rename), _NO_WCC + _NO_WCC),
+        (partial(once, updates.link), _NO_ATTRIBUTES + _NO_WCC),
+        (queries.readdir, _NO_ATTRIBUTES),
+        (queries.readdirplus, _NO_ATTRIBUTES),
+        (queries.fsstat, _NO_ATTRIBUTES),
+        (queries.fsinfo, _NO_ATTRIBUTES),
+        (queries.pathconf, _NO_ATTRIBUTES),
+        (updates.commit, _NO_WCC),
+    ]
+    return Program(NFS_PROGRAM, NFS_V3, {number: partial(_guarded, *row) for number, row in enumerate(table, 1)})
+
+
+async def _guarded(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:
+    try:
+        return await procedure(call)
+    except EXPECTED as error:
+        return uint(status_of(error)) + failed

@@ -1,0 +1,142 @@
+"""The NFS procedures that change nothing (RFC 1813, section 3.3): arguments in, a result out."""
+
+from typing import Final
+
+from fuse_client.errors import StatusError, check
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
+from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.rpc import RpcCall
+from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
+from qunfs.nfsd.xdr import FALSE, TRUE, UNIT, Reader, hyper, linked, opaque, uint, uints
+from qunfs.objects.ids import ROOT
+
+_OK: Final = nfsstat3.NFS3_OK
+_CHANGING: Final = ACCESS3_MODIFY | ACCESS3_EXTEND | ACCESS3_DELETE
+_PAGE_BYTES: Final = 4096
+_DEPTH_MAX: Final = 2048
+"""Directories between one and the root of its export: what a path of 4096 bytes can have."""
+
+
+class Queries:
+    """Each method is the procedure of its name."""
+
+    def __init__(self, service: MetadataService, access: Access, data: FileData) -> None:
+        self._service, self._access, self._data = service, access, data
+
+    def _post_op(self, grant: Grant, attributes: fattr3 | None) -> bytes:
+        return pack_post_op(self._data.shown(attributes), grant.fsid)
+
+    def _result(self, grant: Grant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
+        return uint(status) + self._post_op(grant, attributes) + (if_ok if status is _OK else b"")
+
+    async def getattr(self, call: RpcCall) -> bytes:
+        grant = await self._access.grant(call, read_handle(call.arguments))
+        got = await self._service.getattr(grant.credentials, grant.obj)
+        shown = self._data.shown(got.obj_attributes)
+        return uint(got.status) + (b"" if shown is None else pack_fattr(shown, grant.fsid))
+
+    async def lookup(self, call: RpcCall) -> bytes:
+        handle, name = read_place(call.arguments)
+        grant = await self._access.grant(call, handle)
+        if name == b".." and grant.obj == grant.root:
+            name = b"."
+        got = await self._service.lookup(grant.credentials, grant.obj, name)
+        if got.status is not _OK:
+            return self._result(grant, got.status, got.dir_attributes)
+        if name == b"..":
+            await self._require_within(grant, got.object)
+        both = self._post_op(grant, got.obj_attributes) + self._post_op(grant, got.dir_attributes)
+        return uint(_OK) + opaque(self._access.handle(grant, got.object)) + both
+
+    async def _require_within(self, grant: Grant, directory: int) -> None:
+        """A directory that was moved out of an export must not lead to all the rest."""
+        for _ in range(_DEPTH_MAX):
+            if grant.root in (ROOT, directory):
+                return
+            if directory == ROOT:
+                break
+            got = await self._service.lookup(grant.credentials, directory, b"..")
+            check(got.status)
+            directory = got.object
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)
+
+    async def access(self, call: RpcCall) -> bytes:
+        handle, wanted = read_handle(call.arguments), call.arguments.uint()
+        grant = await self._access.grant(call, handle)
+        got = await self._service.access(grant.credentials, grant.obj, wanted)
+        allowed = got.access if grant.export.writable else got.access & ~_CHANGING
+        return self._result(grant, got.status, got.obj_attributes, uint(allowed))
+
+    async def readlink(self, call: RpcCall) -> bytes:
+        grant = await self._access.grant(call, read_handle(call.arguments))
+        got = await self._service.readlink(grant.credentials, grant.obj)
+        return self._result(grant, got.status, got.symlink_attributes, opaque(got.data))
+
+    async def read(self, call: RpcCall) -> bytes:
+        handle, offset, count = read_handle(call.arguments), call.arguments.hyper(), call.arguments.uint()
+        grant = await self._access.grant(call, handle)
+        data, attributes = await self._data.read(grant.credentials, grant.obj, offset, min(count, DATA_BYTES_MAX))
+        eof = offset + len(data) >= attributes.size
+        return self._result(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
+
+    async def readdir(self, call: RpcCall) -> bytes:
+        (handle, cookie), count = _read_position(call.arguments), call.arguments.uint()
+        grant = await self._access.grant(call, handle)
+        got = await self._service.readdir(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, count)
+        entries = [_entry(grant, entry.fileid, entry.name, entry.cookie) for entry in got.entries]
+        return self._result(grant, got.status, got.dir_attributes, got.cookieverf + linked(entries) + uint(got.eof))
+
+    async def readdirplus(self, call: RpcCall) -> bytes:
+        (handle, cookie), dircount, most = _read_position(call.arguments), call.arguments.uint(), call.arguments.uint()
+        grant = await self._access.grant(call, handle)
+        got = await self._service.readdirplus(grant.credentials, grant.obj, cookie, COOKIE_VERIFIER, dircount, most)
+        head = self._result(grant, got.status, got.dir_attributes, got.cookieverf)
+        if got.status is not _OK:
+            return head
+        room = most - len(head) - 2 * UNIT  # the service has reckoned with shorter handles
+        entries: list[bytes] = []
+        for entry in got.entries:
+            known = entry.name_attributes
+            packed = _entry(grant, entry.fileid, entry.name, entry.cookie) + self._post_op(grant, known)
+            packed += FALSE if known is None else TRUE + opaque(self._access.handle(grant, entry.name_handle))
+            room -= UNIT + len(packed)
+            if room < 0:
+                break
+            entries.append(packed)
+        if room < 0 and not entries:
+            return self._result(grant, nfsstat3.NFS3ERR_TOOSMALL, got.dir_attributes)
+        return head + linked(entries) + uint(got.eof and room >= 0)
+
+    async def fsstat(self, call: RpcCall) -> bytes:
+        grant = await self._access.grant(call, read_handle(call.arguments))
+        got, disk = await self._service.fsstat(grant.credentials, grant.obj), self._data.statvfs()
+        sizes = [blocks * disk.f_frsize for blocks in (disk.f_blocks, disk.f_bfree, disk.f_bavail)]
+        figures = b"".join(map(hyper, (*sizes, disk.f_files, disk.f_ffree, disk.f_favail)))
+        return self._result(grant, got.status, got.obj_attributes, figures + uint(got.invarsec))
+
+    async def fsinfo(self, call: RpcCall) -> bytes:
+        grant = await self._access.grant(call, read_handle(call.arguments))
+        got = await self._service.fsinfo(grant.credentials, grant.obj)
+        transfers = uints(DATA_BYTES_MAX, DATA_BYTES_MAX, _PAGE_BYTES)
+        rest = uint(got.dtpref) + hyper(got.maxfilesize) + uints(0, got.time_delta, got.properties)
+        return self._result(grant, got.status, got.obj_attributes, transfers + transfers + rest)
+
+    async def pathconf(self, call: RpcCall) -> bytes:
+        grant = await self._access.grant(call, read_handle(call.arguments))
+        status, attributes, *figures = await self._service.pathconf(grant.credentials, grant.obj)
+        return self._result(grant, status, attributes, uints(*figures))
+
+
+def _read_position(reader: Reader) -> tuple[bytes, int]:
+    """Directory and cookie.  The verifier is ignored: cookies never expire, and clients forget it with their caches."""
+    handle, cookie = read_handle(reader), reader.hyper()
+    reader.fixed(len(COOKIE_VERIFIER))
+    return handle, cookie
+
+
+def _entry(grant: Grant, fileid: int, name: bytes, cookie: int) -> bytes:
+    is_outside = name == b".." and grant.obj == grant.root
+    return hyper(grant.root if is_outside else fileid) + opaque(name) + hyper(cookie)

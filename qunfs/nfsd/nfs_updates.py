@@ -1,0 +1,147 @@
+"""The NFS procedures that change something (RFC 1813, section 3.3): arguments in, a result out."""
+
+from enum import IntEnum
+from typing import Final
+
+from fuse_client.errors import StatusError
+from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
+from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.duplicates import tag_of
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.records import DATA_BYTES_MAX
+from qunfs.nfsd.rpc import RpcCall
+from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
+from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
+from qunfs.objects.codes import VERIFIER_BYTES
+
+_OK: Final = nfsstat3.NFS3_OK
+_DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
+
+
+class stable_how(IntEnum):
+    """How far a WRITE has to get before it is answered."""
+
+    UNSTABLE = 0
+    DATA_SYNC = 1
+    FILE_SYNC = 2
+
+
+class Updates:
+    """Each method is the procedure of its name."""
+
+    def __init__(self, service: MetadataService, access: Access, data: FileData) -> None:
+        self._service, self._access, self._data = service, access, data
+
+    def _once(self, call: RpcCall) -> MetadataService:
+        """The service for a call whose arguments have not been read yet."""
+        return self._service.with_receipt(tag_of(call), WALL.now())
+
+    async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
+        return await self._access.grant(call, handle, to_change=True)
+
+    # ---- attributes and contents
+
+    async def setattr(self, call: RpcCall) -> bytes:
+        handle, new = read_handle(call.arguments), read_sattr(call.arguments)
+        guard = read_time(call.arguments) if call.arguments.boolean() else None
+        grant = await self._grant(call, handle)
+        return uint(_OK) + pack_wcc(await self._data.setattr(grant.credentials, grant.obj, new, guard), grant.fsid)
+
+    async def write(self, call: RpcCall) -> bytes:
+        reader = call.arguments
+        handle, offset, count, how = read_handle(reader), reader.hyper(), reader.uint(), reader.enum(stable_how)
+        data = reader.opaque(DATA_BYTES_MAX)
+        if len(data) != count:
+            raise Garbage("count and data differ")
+        grant = await self._grant(call, handle)
+        verifier = self._data.verifier  # from before, lest it vouch for a write that was lost meanwhile
+        stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, how is not stable_how.UNSTABLE)
+        committed = stable_how.FILE_SYNC if stable else stable_how.UNSTABLE
+        return uint(_OK) + pack_wcc(wcc, grant.fsid) + uints(count, committed) + verifier
+
+    async def commit(self, call: RpcCall) -> bytes:
+        handle, _offset, _count = read_handle(call.arguments), call.arguments.hyper(), call.arguments.uint()
+        grant = await self._grant(call, handle)
+        wcc = await self._data.commit(grant.credentials, grant.obj)
+        return uint(_OK) + pack_wcc(wcc, grant.fsid) + self._data.verifier
+
+    # ---- new names
+
+    async def create(self, call: RpcCall) -> bytes:
+        service, (handle, name), how = self._once(call), read_place(call.arguments), call.arguments.enum(createmode3)
+        if how is createmode3.EXCLUSIVE:
+            new, verifier = NO_CHANGE, call.arguments.fixed(VERIFIER_BYTES)
+        else:
+            new, verifier = read_sattr(call.arguments), b""
+        grant = await self._grant(call, handle)
+        made = await service.create(grant.credentials, grant.obj, name, how, new._replace(size=None), verifier)
+        if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
+            resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size))
+            made = made._replace(obj_attributes=resized.after)
+        return self._made(grant, made)
+
+    async def mkdir(self, call: RpcCall) -> bytes:
+        service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
+        grant = await self._grant(call, handle)
+        return self._made(grant, await service.mkdir(grant.credentials, grant.obj, name, new))
+
+    async def symlink(self, call: RpcCall) -> bytes:
+        service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
+        target = call.arguments.opaque(TEXT_BYTES_MAX)
+        grant = await self._grant(call, handle)
+        return self._made(grant, await service.symlink(grant.credentials, grant.obj, name, new, target))
+
+    async def mknod(self, call: RpcCall) -> bytes:
+        service, (handle, name), kind = self._once(call), read_place(call.arguments), call.arguments.enum(ftype3)
+        if kind not in (*_DEVICES, ftype3.NF3SOCK, ftype3.NF3FIFO):
+            raise StatusError(nfsstat3.NFS3ERR_BADTYPE)
+        new = read_sattr(call.arguments)
+        device = (call.arguments.uint(), call.arguments.uint()) if kind in _DEVICES else (0, 0)
+        grant = await self._grant(call, handle)
+        return self._made(grant, await service.mknod(grant.credentials, grant.obj, name, kind, new, device))
+
+    def _made(self, grant: Grant, made: CREATE3res) -> bytes:
+        result = uint(made.status)
+        if made.status is _OK:
+            result += TRUE + opaque(self._access.handle(grant, made.obj))
+            result += pack_post_op(self._data.shown(made.obj_attributes), grant.fsid)
+        return result + pack_wcc(made.dir_wcc, grant.fsid)
+
+    async def link(self, call: RpcCall) -> bytes:
+        service, file, (handle, name) = self._once(call), read_handle(call.arguments), read_place(call.arguments)
+        grant = await self._grant(call, handle)
+        got = await service.link(grant.credentials, self._access.beside(grant, file), grant.obj, name)
+        attributes = pack_post_op(self._data.shown(got.file_attributes), grant.fsid)
+        return uint(got.status) + attributes + pack_wcc(got.linkdir_wcc, grant.fsid)
+
+    # ---- names that go
+
+    async def remove(self, call: RpcCall) -> bytes:
+        service, (handle, name) = self._once(call), read_place(call.arguments)
+        grant = await self._grant(call, handle)
+        got = await service.remove(grant.credentials, grant.obj, name)
+        self._data.lost_link(got.obj_attributes)
+        return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
+
+    async def rmdir(self, call: RpcCall) -> bytes:
+        service, (handle, name) = self._once(call), read_place(call.arguments)
+        grant = await self._grant(call, handle)
+        got = await service.rmdir(grant.credentials, grant.obj, name)
+        return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
+
+    async def rename(self, call: RpcCall) -> bytes:
+        service = self._once(call)
+        (handle, name), (to_handle, to_name) = read_place(call.arguments), read_place(call.arguments)
+        grant = await self._grant(call, handle)
+        got = await service.rename(grant.credentials, grant.obj, name, self._access.beside(grant, to_handle), to_name)
+        self._data.lost_link(got.replaced_attributes)
+        status = got.unfit or got.status  # clients hand it to rename(2) as it is
+        return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
+
+
+def _was_there(made: CREATE3res) -> bool:
+    """Whether CREATE has found its file, and left the directory as it was."""
+    before, after = made.dir_wcc
+    return before is None or after is None or before.ctime == after.ctime

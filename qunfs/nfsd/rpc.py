@@ -1,0 +1,130 @@
+"""ONC RPC (RFC 5531): from a call's bytes to its procedure, and from the result to a reply's bytes."""
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from enum import IntEnum
+from ipaddress import IPv4Address, IPv6Address
+from typing import Final, NamedTuple
+
+from qunfs.nfsd.xdr import Garbage, Reader, uints
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger("qunfs.nfs")
+
+VERSION: Final = 2
+CALL: Final = 0
+REPLY: Final = 1
+AUTH_NONE: Final = 0
+AUTH_SYS: Final = 1
+_MSG_ACCEPTED: Final = 0
+_MSG_DENIED: Final = 1
+_RPC_MISMATCH: Final = 0
+_AUTH_ERROR: Final = 1
+_AUTH_BADCRED: Final = 1
+_AUTH_BYTES_MAX: Final = 400
+_MACHINE_BYTES_MAX: Final = 255
+_GROUPS_MAX: Final = 16
+_PRIVILEGED_PORTS: Final = 1024
+
+Address = IPv4Address | IPv6Address
+
+
+class accept_stat(IntEnum):
+    """What became of a call that was accepted."""
+
+    SUCCESS = 0
+    PROG_UNAVAIL = 1
+    PROG_MISMATCH = 2
+    PROC_UNAVAIL = 3
+    GARBAGE_ARGS = 4
+    SYSTEM_ERR = 5
+
+
+class Peer(NamedTuple):
+    """Where a call comes from."""
+
+    address: Address
+    port: int
+
+    @property
+    def is_privileged(self) -> bool:
+        """Whether only the client's superuser can use that port."""
+        return self.port < _PRIVILEGED_PORTS
+
+
+class RpcCall(NamedTuple):
+    """A call whose header has been read."""
+
+    peer: Peer
+    xid: int
+    procedure: int
+    machine: bytes
+    """What the client calls itself."""
+    credentials: Credentials | None
+    """As claimed; None for AUTH_NONE."""
+    arguments: Reader
+
+
+Procedure = Callable[[RpcCall], Awaitable[bytes]]
+"""Gives the encoded result.  It reads all its arguments, which may raise Garbage, before it does anything."""
+
+
+class Program(NamedTuple):
+    """One version of a program.  Procedure 0, NULL, goes without saying."""
+
+    number: int
+    version: int
+    procedures: Mapping[int, Procedure]
+
+
+class Dispatcher:
+    """The programs on one port."""
+
+    def __init__(self, programs: Sequence[Program]) -> None:
+        self._programs = {(program.number, program.version): program for program in programs}
+
+    async def answer_untrusted(self, record: bytes, peer: Peer) -> bytes:
+        """The reply to a message.  Raises Garbage if that is no call at all."""
+        reader = Reader(record)
+        xid = reader.uint()
+        if reader.uint() != CALL:
+            raise Garbage("not an RPC call")
+        if reader.uint() != VERSION:
+            return uints(xid, REPLY, _MSG_DENIED, _RPC_MISMATCH, VERSION, VERSION)
+        number, version, procedure = reader.uint(), reader.uint(), reader.uint()
+        try:
+            machine, credentials = _caller(reader)
+        except Garbage:
+            return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_BADCRED)
+        status, result = await self._run(number, version, RpcCall(peer, xid, procedure, machine, credentials, reader))
+        return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, status) + result
+
+    async def _run(self, number: int, version: int, call: RpcCall) -> tuple[accept_stat, bytes]:
+        program = self._programs.get((number, version))
+        if program is None:
+            versions = [served for known, served in self._programs if known == number]
+            if not versions:
+                return accept_stat.PROG_UNAVAIL, b""
+            return accept_stat.PROG_MISMATCH, uints(min(versions), max(versions))
+        procedure = program.procedures.get(call.procedure)
+        if procedure is None:
+            return accept_stat.PROC_UNAVAIL if call.procedure else accept_stat.SUCCESS, b""
+        try:
+            return accept_stat.SUCCESS, await procedure(call)
+        except Garbage:
+            return accept_stat.GARBAGE_ARGS, b""
+        except Exception:  # a bug may cost one call, but not the server
+            log.exception("procedure %d of program %d failed", call.procedure, number)
+            return accept_stat.SYSTEM_ERR, b""
+
+
+def _caller(reader: Reader) -> tuple[bytes, Credentials | None]:
+    """Read credential and verifier (RFC 5531, appendix A)."""
+    flavor, body = reader.at_most(AUTH_SYS), Reader(reader.opaque(_AUTH_BYTES_MAX))
+    reader.uint()
+    reader.opaque(_AUTH_BYTES_MAX)
+    if flavor == AUTH_NONE:
+        return b"", None
+    body.uint()  # the stamp
+    machine, uid, gid = body.opaque(_MACHINE_BYTES_MAX), body.uint(), body.uint()
+    return machine, Credentials(uid, gid, tuple([body.uint() for _ in range(body.at_most(_GROUPS_MAX))]))

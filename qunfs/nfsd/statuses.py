@@ -1,0 +1,42 @@
+"""What a client is told when a procedure raises an error."""
+
+import errno
+import logging
+from typing import Final
+
+import pyfuse3
+
+from fuse_client.errors import StatusError
+from qunfs.nfs.types import nfsstat3
+from qunfs.protocol.model.errors import NoRoom, OperationGivenUp, OperationRefused, QunfsError, WrongClock
+
+log = logging.getLogger("qunfs.nfs")
+
+EXPECTED: Final = (StatusError, pyfuse3.FUSEError, OSError, QunfsError)
+
+_OF_ERRNO: Final = {
+    errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC,
+    errno.EDQUOT: nfsstat3.NFS3ERR_DQUOT,
+    errno.EFBIG: nfsstat3.NFS3ERR_FBIG,
+    errno.EROFS: nfsstat3.NFS3ERR_ROFS,
+    errno.EREMOTE: nfsstat3.NFS3ERR_REMOTE,
+    errno.ESTALE: nfsstat3.NFS3ERR_STALE,
+    errno.EMFILE: nfsstat3.NFS3ERR_JUKEBOX,
+    errno.ENFILE: nfsstat3.NFS3ERR_JUKEBOX,
+}
+
+
+def status_of(error: Exception) -> nfsstat3:
+    """The status for one of the expected errors.  What only the operator can mend is logged."""
+    if isinstance(error, StatusError):
+        return error.status
+    if isinstance(error, pyfuse3.FUSEError):  # from the contents, which have logged it
+        return _OF_ERRNO.get(error.errno, nfsstat3.NFS3ERR_IO)
+    log.warning("a call fails: %s", error)
+    if isinstance(error, OSError):
+        return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)
+    if isinstance(error, WrongClock | OperationGivenUp):
+        return nfsstat3.NFS3ERR_JUKEBOX
+    if isinstance(error, NoRoom):
+        return nfsstat3.NFS3ERR_NOSPC
+    return nfsstat3.NFS3ERR_ACCES if isinstance(error, OperationRefused) else nfsstat3.NFS3ERR_IO
