@@ -1,5 +1,7 @@
 """``qunfs nfs``: serve a cluster's file system to NFS clients."""
 
+import math
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -7,6 +9,13 @@ import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.protocol.model.errors import LocalError
+
+
+class Portmapping(StrEnum):
+    """How clients find the server's programs."""
+
+    REGISTER = "register"
+    SERVE = "serve"
 
 
 def nfs(
@@ -30,6 +39,14 @@ def nfs(
     nodeleg: Annotated[
         bool, typer.Option("--nodeleg", help="Hold no delegations, so that no other client waits for this one.")
     ] = False,
+    portmapper: Annotated[
+        Portmapping | None,
+        typer.Option(help="Register with rpcbind, or serve port 111 instead of it. Locks and Windows need one."),
+    ] = None,
+    grace: Annotated[
+        float,
+        typer.Option(min=1.0, max=3600.0, metavar="SECONDS", help="How long locks can be reclaimed after a restart."),
+    ] = 45.0,
     wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
 ) -> None:
     """Serve a cluster over NFS.
@@ -43,7 +60,7 @@ def nfs(
     \b
     Example:
       qunfs nfs c
-      qunfs nfs c --listen 192.0.2.1:2049 --export '/home 192.0.2.0/24(rw)'
+      qunfs nfs c --listen 192.0.2.1:2049 --export '/home 192.0.2.0/24(rw)' --portmapper serve
 
     Exit codes: 0 stopped by a signal, 1 could not serve (one line says why), 2 wrong usage.
     """
@@ -53,6 +70,8 @@ def nfs(
     from qunfs.nfsd.server import parse_listen
     from qunfs.paths import absolute
 
+    if math.isnan(grace) or math.isnan(wait):
+        raise typer.BadParameter("--grace and --wait take a number of seconds")
     try:
         host, port = parse_listen(listen)
         given = [one for line in export or ([] if exports else [DEFAULT]) for one in parse_line(line)]
@@ -64,4 +83,5 @@ def nfs(
     loaded = cluster.load(directory)
     name = loaded.client(client).name
     folder = loaded.contents_directory(name) if contents is None else absolute(contents)
-    serve(NfsRequest(loaded, name, folder, wait, host, port, Exports(given), standby, not nodeleg))
+    exported = Exports(given) if loaded.client(client).rights == "rw" else Exports(given).read_only()
+    serve(NfsRequest(loaded, name, folder, wait, host, port, exported, standby, not nodeleg, portmapper, grace))

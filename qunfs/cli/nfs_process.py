@@ -27,11 +27,15 @@ from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.exports import Exports
+from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.handles import load_key
+from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.portmap import PORTMAP_PORT
 from qunfs.nfsd.server import NfsServer, listen
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger("qunfs.nfs")
@@ -52,6 +56,8 @@ class NfsRequest:
     exports: Exports
     standby: bool
     delegations: bool
+    portmapper: str | None
+    grace_seconds: float
 
 
 def serve(request: NfsRequest) -> None:
@@ -82,7 +88,9 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
             async with gathering(core, mode, request.contents, store.identity) as gathered:
                 await gathered.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
-                await _serve(request, core, NfsServer(service, access, FileData(service, store, gathered), own))
+                locks = LockManager(request.contents, Callbacks(request.host, PORTMAP_PORT), request.grace_seconds)
+                server = NfsServer(service, access, FileData(service, store, gathered), own, locks=locks)
+                await _serve(request, core, server)
 
 
 async def _contents(request: NfsRequest) -> ContentStore:
@@ -90,9 +98,12 @@ async def _contents(request: NfsRequest) -> ContentStore:
     while True:
         try:
             return ContentStore(request.contents)
-        except FolderInUse:
+        except FolderInUse as error:
             if not request.standby:
-                raise
+                raise LocalError(
+                    f"contents folder {request.contents} is in use by a mount or another NFS server: end that, wait "
+                    "for its end (--standby), be another client (--client), or take another folder (--contents)"
+                ) from error
         if not has_said:
             log.info("standing by until %s is free", request.contents)
             has_said = True
@@ -110,11 +121,14 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer) ->
         core.yield_to(server.connections.fileno())
         garbage_collection.collect_rarely()
         async with trio.open_nursery() as nursery:
+            if request.portmapper:
+                await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
+                log.info("locks are for other machines: a mount on this one needs nolock (docs/nfs-locks.md)")
             nursery.start_soon(
                 keep_record, request.cluster, core, lambda: replace(record, nfs_clients=server.connections.clients())
             )
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
-            print(_mount_command(request, host, port), flush=True)
+            print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
             await server.serve(listener)
 
 
@@ -129,6 +143,8 @@ async def _warn(request: NfsRequest, server: NfsServer) -> None:
         )
         if all(export.network.is_loopback for export in exports):
             log.warning("nothing is exported to other machines: add --export '/ NETWORK(rw)'")
+    elif not any(_is_for_loopback(export) for export in exports):
+        log.warning("only this machine reaches %s, and nothing is exported to it: add --listen ADDRESS", request.host)
     if any(export.network.is_loopback and not export.secure for export in exports):
         log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
     for path in request.exports.by_path:
@@ -138,7 +154,22 @@ async def _warn(request: NfsRequest, server: NfsServer) -> None:
             log.warning("export %s cannot be mounted (%s): make it a directory", os.fsdecode(path), error)
 
 
-def _mount_command(request: NfsRequest, host: str, port: int) -> str:
-    name = "HOST" if ipaddress.ip_address(request.host).is_unspecified else host
-    source = shlex.quote(f"{name}:{next(iter(request.exports.by_path)).decode(errors='replace')}")
-    return f"mount -t nfs -o vers=3,tcp,port={port},mountport={port},nolock {source} /mnt"
+def _is_for_loopback(export: Export) -> bool:
+    return export.network.is_loopback or export.network.prefixlen == 0
+
+
+def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) -> str:
+    """For another machine if any can mount, or else for this one, whose kernel cannot use our locks."""
+    address = ipaddress.ip_address(host)
+    every = [export for same in exports.by_path.values() for export in same]
+    reachable = [export for export in every if host == "::" or export.network.version == address.version]
+    remote = [] if address.is_loopback else [export for export in reachable if not export.network.is_loopback]
+    export = (remote or list(filter(_is_for_loopback, reachable)) or every)[0]
+    is_ipv6 = (export.network if host == "::" else address).version == 6
+    if address.is_unspecified:
+        name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
+    else:
+        name = f"[{host}]" if is_ipv6 else host
+    options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port}"
+    source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
+    return f"mount -t nfs -o {options}{'' if has_portmapper and remote else ',nolock'} {source} /mnt"

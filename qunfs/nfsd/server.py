@@ -1,8 +1,8 @@
 """An NFS server, put together: its programs on one port."""
 
+import contextlib
 import errno
 import ipaddress
-import os
 import socket
 from typing import Final
 
@@ -11,9 +11,14 @@ import trio
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds, Connections
+from qunfs.nfsd.datagrams import serve_datagrams
 from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.locks.programs import LockPrograms
 from qunfs.nfsd.mount_program import Mounts
 from qunfs.nfsd.nfs_program import nfs_program
+from qunfs.nfsd.portmap import PORTMAP_PORT, Entry, Portmapper, entries_of
+from qunfs.nfsd.portmap_registration import keep_registered
 from qunfs.nfsd.rpc import Dispatcher
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
@@ -23,9 +28,14 @@ FINAL_REPORT_S: Final = 5.0
 """How long unstable writes may take to be reported at the end; clients send them again anyway."""
 
 _REMEDIES: Final = {
-    errno.EADDRINUSE: "stop what listens there (see: ss -ltnp), or choose another port",
+    errno.EADDRINUSE: "stop what listens there (see: ss -ltunp), or choose another port",
     errno.EACCES: "ports below 1024 need root",
 }
+_PORTMAP_REMEDIES: Final = {
+    errno.EADDRINUSE: "if that is rpcbind (see: ss -ltunp), use --portmapper register",
+    errno.EACCES: "--portmapper serve needs root or CAP_NET_BIND_SERVICE; or start rpcbind and use register",
+}
+_PORTMAP_BOUNDS: Final = Bounds(connections=256, buffered_bytes=1024 * 1024)
 
 
 class NfsServer:
@@ -38,10 +48,13 @@ class NfsServer:
         data: FileData,
         own: Credentials,
         bounds: Bounds = DEFAULT_BOUNDS,
+        locks: LockManager | None = None,
     ) -> None:
-        self._data = data
+        self._data, self._locks, self._admits = data, locks, access.exports.admits
         self.mounts: Final = Mounts(service, access, own)
-        self.dispatcher: Final = Dispatcher([nfs_program(service, access, data), self.mounts.program])
+        self._lock_programs = LockPrograms(service, access, locks).programs if locks else []
+        self._programs = [nfs_program(service, access, data), self.mounts.program, *self._lock_programs]
+        self.dispatcher: Final = Dispatcher(self._programs)
         self.connections: Final = Connections(self.dispatcher, access.exports.admits, bounds)
 
     async def serve(self, listener: socket.socket) -> None:
@@ -49,10 +62,32 @@ class NfsServer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._data.report_idle)
+                if self._locks:
+                    nursery.start_soon(self._locks.run, self._admits)
                 await self.connections.serve(listener)
         finally:
             with trio.move_on_after(FINAL_REPORT_S, shield=True):
                 await self._data.close()
+
+    async def advertise(self, host: str, port: int, as_portmapper: bool, *, task_status: trio.TaskStatus[None]) -> None:
+        """Until cancelled: let clients find the programs, and take calls for locks over UDP too.  Raises LocalError."""
+        entries = entries_of(self._programs, b"tcp", host, port) + entries_of(self._lock_programs, b"udp", host, port)
+        with listen(host, port, socket.SOCK_DGRAM) as datagrams:
+            async with trio.open_nursery() as nursery:
+                if as_portmapper:
+                    await nursery.start(self._be_portmapper, host, entries)
+                else:
+                    await nursery.start(keep_registered, entries)
+                task_status.started()
+                await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits)
+
+    async def _be_portmapper(self, host: str, entries: list[Entry], *, task_status: trio.TaskStatus[None]) -> None:
+        dispatcher = Dispatcher(Portmapper(entries, host).programs)
+        with listen(host, PORTMAP_PORT) as listener, listen(host, PORTMAP_PORT, socket.SOCK_DGRAM) as datagrams:
+            task_status.started()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits)
+                await Connections(dispatcher, self._admits, _PORTMAP_BOUNDS).serve(listener)
 
 
 def parse_listen(text: str) -> tuple[str, int]:
@@ -70,18 +105,21 @@ def parse_listen(text: str) -> tuple[str, int]:
     raise LocalError(f"--listen {text}: give an address and a port, such as 127.0.0.1:2049 or [::1]:2049")
 
 
-def listen(host: str, port: int) -> socket.socket:
-    """A listening socket.  Raises LocalError."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+def listen(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
+    """A socket that takes connections, or datagrams.  Raises LocalError."""
     try:
-        return socket.create_server(
-            (host, port),
-            family=family,
-            backlog=socket.SOMAXCONN,
-            dualstack_ipv6=host == "::" and socket.has_dualstack_ipv6(),
-        )
+        with contextlib.ExitStack() as on_failure:
+            sock = on_failure.enter_context(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind))
+            if host == "::":
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, False)
+            # With UDP this would let two servers share the port.
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            sock.bind((host, port))
+            if kind == socket.SOCK_STREAM:
+                sock.listen(socket.SOMAXCONN)
+            on_failure.pop_all()
+            return sock
     except OSError as error:
-        remedy = _REMEDIES.get(error.errno or 0, "give --listen an address of this machine")
-        raise LocalError(
-            f"cannot listen on port {port} of {host}: {os.strerror(error.errno or 0)}; {remedy}"
-        ) from error
+        remedies = _PORTMAP_REMEDIES if port == PORTMAP_PORT else _REMEDIES
+        remedy = remedies.get(error.errno or 0, "give --listen an address of this machine")
+        raise LocalError(f"cannot listen on port {port} of {host}: {error.strerror}; {remedy}") from error

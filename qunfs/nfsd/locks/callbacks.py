@@ -1,0 +1,98 @@
+"""Calls to clients.  They go to the address that a call came from; no name that a client gives is ever resolved."""
+
+import contextlib
+import ipaddress
+import logging
+from collections.abc import AsyncIterator
+from typing import Final
+
+import trio
+
+from qunfs.nfsd.locks.table import Waiter
+from qunfs.nfsd.locks.wire import (
+    NETOBJ_BYTES_MAX,
+    NLM_PROGRAM,
+    NLM_V4,
+    NSM_PROGRAM,
+    NSM_V1,
+    SM_NOTIFY,
+    nlm4_proc,
+    nlm4_stats,
+)
+from qunfs.nfsd.portmap import ask_for_port
+from qunfs.nfsd.rpc import Address
+from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
+from qunfs.nfsd.xdr import opaque, uint
+
+log = logging.getLogger("qunfs.nfs")
+
+PATIENCE_S: Final = 10.0
+
+
+class Callbacks:
+    """Calls from ``host``, where the server listens: clients believe only the address that they have mounted."""
+
+    def __init__(self, host: str, portmap_port: int) -> None:
+        self._source = None if ipaddress.ip_address(host).is_unspecified else host
+        self._portmap_port = portmap_port
+
+    async def granted(self, waiter: Waiter) -> bool:
+        """Tell of an offer; whether the client may now believe that it has the lock.
+
+        This is never repeated: a client that has taken the lock would refuse it the second time.
+        """
+        address, is_sent = waiter.lock.owner.host.address, False
+        try:
+            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+                if not waiter.is_offered:
+                    return False
+                is_sent = True
+                result = await client.call(nlm4_proc.GRANTED, waiter.wording)
+                result.opaque(NETOBJ_BYTES_MAX)
+                return result.uint() == nlm4_stats.GRANTED
+        except FAILURES as error:
+            _warn(address, "that a lock is free", "lockd", error)
+            return is_sent and not isinstance(error, NotRun)
+
+    async def result(self, address: Address, procedure: int, result: bytes) -> None:
+        """Answer a call of the form _MSG."""
+        try:
+            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+                await client.send(procedure, result)
+        except FAILURES as error:
+            _warn(address, "the answer to a call", "lockd", error)
+
+    async def restarted(self, address: Address, state: int) -> bool:
+        """Ask for locks to be reclaimed; whether that was heard."""
+        try:
+            async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
+                await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))
+        except FAILURES as error:
+            _warn(address, "to reclaim its locks", "rpc.statd", error)
+            return False
+        return True
+
+    @contextlib.asynccontextmanager
+    async def _reach(self, address: Address, program: int, version: int) -> AsyncIterator[RpcClient]:
+        with trio.fail_after(PATIENCE_S):
+            async with await self._connect(address, self._portmap_port) as stream:
+                port = await ask_for_port(stream, address, program, version)
+            async with await self._connect(address, port) as stream:
+                yield RpcClient(stream, program, version)
+
+    async def _connect(self, address: Address, port: int) -> trio.SocketStream:
+        sock = trio.socket.socket(trio.socket.AF_INET if address.version == 4 else trio.socket.AF_INET6)
+        try:
+            if self._source:
+                await sock.bind((self._source, 0))
+            await sock.connect((str(address), port))
+        except BaseException:
+            sock.close()
+            raise
+        return trio.SocketStream(sock)
+
+
+def _warn(address: Address, what: str, whom: str, error: Exception) -> None:
+    log.warning(
+        "%s cannot be told %s: %s; its rpcbind and %s must be reachable over TCP", address, what, reason(error), whom
+    )

@@ -1,0 +1,63 @@
+"""The hosts that may have locks, on disk: the next server on this contents folder tells them to reclaim those."""
+
+import ipaddress
+import json
+import time
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster.keys import replace
+from qunfs.nfsd.locks.table import Host, Quota
+from qunfs.paths import sync_directory
+from qunfs.protocol.model.errors import LocalError
+
+FILE_NAME: Final = "lock-clients.json"
+FORMAT: Final = 1
+_STATES: Final = 1 << 31
+_NAME_ENCODING: Final = "latin-1"
+"""Gives every byte a character."""
+
+
+class MonitorList:
+    """Writes without yielding, so nothing comes between listing a host and granting its lock.  Writes are rare."""
+
+    def __init__(self, folder: Path, quota: Quota) -> None:
+        """Raises LocalError."""
+        self.path: Final = folder / FILE_NAME
+        self._quota = quota
+        last, self.hosts = _read(self.path)
+        self.state: Final = max(last + 2, int(time.time()) // 4) % _STATES | 1
+        """The number of this start.  Clients ignore one that they know, so the clock stands in for a lost file."""
+        for host in self.hosts:
+            quota.count(host.address, 1)
+
+    def add(self, host: Host) -> None:
+        """Raises Full and OSError."""
+        if host not in self.hosts:
+            self._quota.require(host.address)
+            self.write(self.hosts | {host})
+
+    def write(self, hosts: frozenset[Host]) -> None:
+        """Raises OSError."""
+        rows = sorted([str(host.address), host.name.decode(_NAME_ENCODING)] for host in hosts)
+        replace(self.path, json.dumps({"format": FORMAT, "state": self.state, "hosts": rows}) + "\n")
+        for host in hosts ^ self.hosts:
+            self._quota.count(host.address, 1 if host in hosts else -1)
+        self.hosts = hosts
+        sync_directory(self.path.parent)
+
+
+def _read(path: Path) -> tuple[int, frozenset[Host]]:
+    remedy = "remove it and restart the programs that hold locks on NFS clients"
+    try:
+        found = json.loads(path.read_bytes())
+        if found["format"] != FORMAT:
+            raise LocalError(f"{path} has format {found['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
+        hosts = [Host(ipaddress.ip_address(address), name.encode(_NAME_ENCODING)) for address, name in found["hosts"]]
+        return int(found["state"]), frozenset(hosts)
+    except FileNotFoundError:
+        return 0, frozenset()
+    except OSError as error:
+        raise LocalError(f"{path}: {error.strerror}; make it a readable file, or {remedy}") from error
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError) as error:
+        raise LocalError(f"{path} is damaged: {remedy}") from error

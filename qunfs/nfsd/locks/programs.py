@@ -1,0 +1,174 @@
+"""The procedures of NLM and NSM: arguments, permissions and results."""
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Final
+
+import trio
+
+from fuse_client.errors import StatusError, check
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.locks import wire
+from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.locks.shares import READING, WRITING, Share
+from qunfs.nfsd.locks.table import Full, Origin, Owner
+from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
+from qunfs.nfsd.rpc import Procedure, Program, RpcCall
+from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.xdr import opaque, uint, uints
+from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser
+
+log = logging.getLogger("qunfs.nfs")
+
+_OF_NFS_STATUS: Final = {
+    nfsstat3.NFS3ERR_STALE: nlm4_stats.STALE_FH,
+    nfsstat3.NFS3ERR_BADHANDLE: nlm4_stats.STALE_FH,
+    nfsstat3.NFS3ERR_ROFS: nlm4_stats.ROFS,
+    nfsstat3.NFS3ERR_JUKEBOX: nlm4_stats.DENIED_GRACE_PERIOD,  # the only way to say "try again"
+}
+_STAT_SUCC: Final = 0
+_NO_SEQUENCE: Final = uint(0)
+_CALLBACK_COOKIE: Final = opaque(bytes(4))
+
+
+class LockPrograms:
+    """NSM has only what other machines call; SM_MON would let a caller choose whom this server calls."""
+
+    def __init__(self, service: MetadataService, access: Access, manager: LockManager) -> None:
+        self._service, self._access, self._manager, self._table = service, access, manager, manager.table
+        self._turns: dict[Owner, trio.StrictFIFOLock] = {}
+        nlm: dict[int, Procedure] = {
+            nlm4_proc.TEST: partial(_answer, self._test),
+            nlm4_proc.LOCK: partial(_answer, self._lock),
+            nlm4_proc.CANCEL: partial(_answer, self._cancel),
+            nlm4_proc.UNLOCK: partial(_answer, self._unlock),
+        }
+        nlm |= {number + wire.AS_MESSAGE: partial(self._message, number, one) for number, one in nlm.items()}
+        nlm[nlm4_proc.NM_LOCK] = nlm[nlm4_proc.LOCK]
+        nlm[nlm4_proc.SHARE] = partial(_answer, self._share, tail=_NO_SEQUENCE)
+        nlm[nlm4_proc.UNSHARE] = partial(_answer, self._unshare, tail=_NO_SEQUENCE)
+        nlm[nlm4_proc.FREE_ALL] = self._free_all
+        self.programs: Final = [
+            Program(wire.NLM_PROGRAM, wire.NLM_V4, nlm),
+            Program(wire.NSM_PROGRAM, wire.NSM_V1, {wire.SM_STAT: self._stat, wire.SM_NOTIFY: self._notify}),
+        ]
+
+    async def _test(self, call: RpcCall) -> bytes:
+        exclusive, asked = call.arguments.boolean(), wire.read_lock(call)
+        grant = await self._permitted(call, asked.file, to_write=False)
+        if self._manager.in_grace:
+            return uint(nlm4_stats.DENIED_GRACE_PERIOD)
+        obstacle = self._table.obstacle(asked.on(grant.obj, exclusive))
+        return uint(nlm4_stats.DENIED) + wire.holder(obstacle) if obstacle else uint(nlm4_stats.GRANTED)
+
+    async def _lock(self, call: RpcCall) -> bytes:
+        blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
+        reclaims, state = call.arguments.boolean(), call.arguments.uint()
+        async with self._turn(asked.owner):
+            grant = await self._permitted(call, asked.file, to_write=exclusive)
+            wanted = asked.on(grant.obj, exclusive)._replace(origin=Origin(state, grant.export.secure))
+            status = self._manager.admit(asked.owner.host, reclaims)
+            if status is not nlm4_stats.GRANTED or self._table.lock(wanted):
+                return uint(status)
+            if not blocks or reclaims or call.procedure == nlm4_proc.NM_LOCK:
+                return uint(nlm4_stats.DENIED)
+            self._table.wait(wanted, _CALLBACK_COOKIE + uint(exclusive) + asked.encoded())
+            return uint(nlm4_stats.BLOCKED)
+
+    async def _cancel(self, call: RpcCall) -> bytes:
+        _blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
+        async with self._turn(asked.owner):
+            grant = await self._access.grant(call, asked.file)
+            waiter = self._table.waiter_for(asked.on(grant.obj, exclusive))
+            if waiter is None:  # it may just have been granted; this makes Linux unlock it
+                return uint(nlm4_stats.DENIED)
+            self._table.withdraw(waiter)
+            return uint(nlm4_stats.GRANTED)
+
+    async def _unlock(self, call: RpcCall) -> bytes:
+        """The replicas are not asked: the file may be gone, or have another mode."""
+        asked = wire.read_lock(call)
+        async with self._turn(asked.owner):
+            grant = await self._access.grant(call, asked.file)
+            self._table.unlock(asked.on(grant.obj, exclusive=False))
+            return uint(nlm4_stats.GRANTED)
+
+    async def _message(self, number: int, procedure: Procedure, call: RpcCall) -> bytes:
+        self._manager.send_result(call.peer.address, number + wire.AS_RESULT, await procedure(call))
+        return b""
+
+    async def _share(self, call: RpcCall) -> bytes:
+        file, owner, denied, access, reclaims = _read_share(call)
+        async with self._turn(owner):
+            grant = await self._permitted(call, file, to_write=bool(access & WRITING))
+            wanted = Share(access, denied, Origin(secure=grant.export.secure))
+            status = self._manager.admit(owner.host, reclaims)
+            if status is not nlm4_stats.GRANTED or self._manager.shares.share(grant.obj, owner, wanted):
+                return uint(status)
+            return uint(nlm4_stats.DENIED)
+
+    async def _unshare(self, call: RpcCall) -> bytes:
+        file, owner, *_ = _read_share(call)
+        async with self._turn(owner):
+            self._manager.shares.unshare((await self._access.grant(call, file)).obj, owner)
+            return uint(nlm4_stats.GRANTED)
+
+    async def _free_all(self, call: RpcCall) -> bytes:
+        name, _state = call.arguments.opaque(wire.NAME_BYTES_MAX), call.arguments.uint()
+        self._manager.rebooted(call.peer, name, None)
+        return b""
+
+    async def _stat(self, call: RpcCall) -> bytes:
+        call.arguments.opaque(wire.NAME_BYTES_MAX)
+        return uints(_STAT_SUCC, self._manager.state)
+
+    async def _notify(self, call: RpcCall) -> bytes:
+        self._manager.rebooted(call.peer, call.arguments.opaque(wire.NAME_BYTES_MAX), call.arguments.uint())
+        return b""
+
+    async def _permitted(self, call: RpcCall, handle: bytes, *, to_write: bool) -> Grant:
+        """Whoever could have the file open may lock it; its owner may have opened it under another mode."""
+        grant = await self._access.grant(call, handle, to_change=to_write)
+        got = await self._service.getattr(grant.credentials, grant.obj)
+        check(got.status)
+        file, who = got.obj_attributes, grant.credentials
+        if file is None or file.type is not ftype3.NF3REG:
+            raise StatusError(nfsstat3.NFS3ERR_INVAL)
+        by_mode = granted(file.mode, file.uid, file.gid, who) & (WRITE if to_write else READ | WRITE | EXECUTE)
+        if not (by_mode or is_superuser(who) or who.uid == file.uid):
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        return grant
+
+    @contextlib.asynccontextmanager
+    async def _turn(self, owner: Owner) -> AsyncIterator[None]:
+        """The UNLOCK for a killed process must not overtake its LOCK, which may be waiting for the replicas."""
+        turn = self._turns.setdefault(owner, trio.StrictFIFOLock())
+        try:
+            async with turn:
+                yield
+        finally:
+            if not turn.locked():
+                self._turns.pop(owner, None)
+
+
+async def _answer(procedure: Procedure, call: RpcCall, tail: bytes = b"") -> bytes:
+    """Arguments and result begin with the same cookie."""
+    cookie = call.arguments.opaque(wire.NETOBJ_BYTES_MAX)
+    try:
+        result = await procedure(call)
+    except Full as error:
+        log.warning("%s is refused a lock: %s", call.peer.address, error)
+        result = uint(nlm4_stats.DENIED_NOLOCKS)
+    except EXPECTED as error:
+        result = uint(_OF_NFS_STATUS.get(status_of(error), nlm4_stats.FAILED))
+    return opaque(cookie) + result + tail
+
+
+def _read_share(call: RpcCall) -> tuple[bytes, Owner, int, int, bool]:
+    host, file, handle = wire.read_names(call)
+    denied, access = call.arguments.at_most(READING | WRITING), call.arguments.at_most(READING | WRITING)
+    return file, Owner(host, 0, handle), denied, access, call.arguments.boolean()

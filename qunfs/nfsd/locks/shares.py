@@ -1,0 +1,57 @@
+"""Share reservations, which DOS and Windows make when they open a file.  They concern only each other."""
+
+from typing import Final, NamedTuple
+
+from qunfs.nfsd.locks.table import Doomed, Host, Origin, Owner, Quota
+
+READING: Final = 1
+WRITING: Final = 2
+
+
+class Share(NamedTuple):
+    """What an owner does with a file, and what it denies to others: READING, WRITING, both or none."""
+
+    access: int
+    denied: int
+    origin: Origin
+
+
+class Shares:
+    """One reservation for each object and owner."""
+
+    def __init__(self, quota: Quota) -> None:
+        self._quota = quota
+        self._shares: dict[int, dict[Owner, Share]] = {}
+
+    def hosts(self) -> set[Host]:
+        return {owner.host for shares in self._shares.values() for owner in shares}
+
+    def share(self, obj: int, owner: Owner, wanted: Share) -> bool:
+        """Make or replace a reservation if none is in the way.  Raises Full."""
+        shares = self._shares.get(obj, {})
+        others = (share for other, share in shares.items() if other != owner)
+        if any(share.access & wanted.denied or share.denied & wanted.access for share in others):
+            return False
+        if owner not in shares:
+            self._quota.require(owner.host.address)
+            self._quota.count(owner.host.address, 1)
+        self._shares.setdefault(obj, {})[owner] = wanted
+        return True
+
+    def unshare(self, obj: int, owner: Owner) -> None:
+        if self._shares.get(obj, {}).pop(owner, None):
+            self._quota.count(owner.host.address, -1)
+            if not self._shares[obj]:
+                del self._shares[obj]
+
+    def free(self, doomed: Doomed) -> int:
+        """End the reservations of some hosts; how many those were."""
+        ended = [
+            (obj, owner)
+            for obj, shares in self._shares.items()
+            for owner, share in shares.items()
+            if doomed(owner.host, share.origin)
+        ]
+        for obj, owner in ended:
+            self.unshare(obj, owner)
+        return len(ended)

@@ -1,0 +1,224 @@
+"""Who holds which bytes, and who waits for them.  No I/O and no time.
+
+A request that waits is *offered* once nothing is in its way.  An offer keeps others out like a lock, but changes its
+owner's locks only when the client accepts it.  So a client that no longer wants it keeps exactly what it had.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from qunfs.nfsd.rpc import Address
+
+END: Final = 1 << 64
+"""Of a lock that reaches as far as its file may ever grow."""
+
+
+class Full(Exception):
+    """A bound is reached; the text names it."""
+
+
+class Quota:
+    """Counts things of one kind, for each address and in all."""
+
+    def __init__(self, what: str, of_address: int, in_all: int) -> None:
+        self._what, self._of_address, self._in_all = what, of_address, in_all
+        self._used: Counter[Address] = Counter()
+        self._total = 0
+
+    def require(self, address: Address, more: int = 1) -> None:
+        """Raises Full unless there is room for so many more."""
+        if more > 0 and self._used[address] + more > self._of_address:
+            raise Full(f"an address may have {self._of_address} {self._what}")
+        if more > 0 and self._total + more > self._in_all:
+            raise Full(f"all clients together may have {self._in_all} {self._what}")
+
+    def count(self, address: Address, change: int) -> None:
+        self._total += change
+        self._used[address] += change
+        if not self._used[address]:
+            del self._used[address]
+
+
+class Host(NamedTuple):
+    """A client machine.  The name is its own claim, and only tells apart those behind one address."""
+
+    address: Address
+    name: bytes
+
+
+class Owner(NamedTuple):
+    """A process or an open file."""
+
+    host: Host
+    svid: int
+    handle: bytes
+
+
+class Origin(NamedTuple):
+    """What decides whether news of a reboot ends a lock."""
+
+    state: int = 0
+    """The number of the client's boot; 0 if it has not told."""
+    secure: bool = False
+    """Whether the export demands a privileged port."""
+
+
+class Lock(NamedTuple):
+    """The bytes of an object from ``start`` to just before ``end``."""
+
+    obj: int
+    owner: Owner
+    start: int
+    end: int
+    exclusive: bool
+    origin: Origin = Origin()
+
+    def overlaps(self, other: "Lock") -> bool:
+        return self.start < other.end and other.start < self.end
+
+    def excludes(self, other: "Lock") -> bool:
+        return self.overlaps(other) and (self.exclusive or other.exclusive) and self.owner != other.owner
+
+
+@dataclass(eq=False, slots=True)
+class Waiter:
+    """A request that had to wait."""
+
+    lock: Lock
+    wording: bytes
+    """How the client has put it, and will recognise it."""
+    is_offered: bool = False
+
+
+Doomed = Callable[[Host, Origin], bool]
+
+
+class LockTable:
+    """POSIX record locks.  ``offer`` hears of each offer, which is to be accepted or withdrawn after it returns."""
+
+    def __init__(self, offer: Callable[[Waiter], None], locks: Quota, waiters: Quota) -> None:
+        self._offer, self._lock_quota, self._waiter_quota = offer, locks, waiters
+        self._held: dict[int, list[Lock]] = {}
+        self._waiting: dict[int, list[Waiter]] = {}
+
+    def held(self) -> list[Lock]:
+        return [lock for locks in self._held.values() for lock in locks]
+
+    def waiting(self) -> list[Waiter]:
+        return [waiter for waiters in self._waiting.values() for waiter in waiters]
+
+    def obstacle(self, wanted: Lock) -> Lock | None:
+        """A lock or an offer that is in the way."""
+        held = next(filter(wanted.excludes, self._held.get(wanted.obj, ())), None)
+        return held or next((one.lock for one in self._offers(wanted.obj) if wanted.excludes(one.lock)), None)
+
+    def lock(self, wanted: Lock) -> bool:
+        """Take a lock if nothing is in the way.  Raises Full."""
+        self._accept_touched(wanted)
+        if self.obstacle(wanted):
+            return False
+        self._change(wanted, _with(self._held.get(wanted.obj, ()), wanted))
+        return True
+
+    def unlock(self, span: Lock) -> None:
+        """Raises Full, since a hole makes two locks of one."""
+        self._accept_touched(span)
+        self._change(span, list(_without(self._held.get(span.obj, ()), span)))
+
+    def wait(self, wanted: Lock, wording: bytes) -> None:
+        """Queue what :meth:`lock` has just refused; a repeated request keeps its place.  Raises Full."""
+        if waiter := self.waiter_for(wanted):
+            waiter.lock, waiter.wording = wanted, wording
+            return
+        self._waiter_quota.require(wanted.owner.host.address)
+        self._lock_quota.require(wanted.owner.host.address)
+        self._waiter_quota.count(wanted.owner.host.address, 1)
+        self._waiting.setdefault(wanted.obj, []).append(Waiter(wanted, wording))
+
+    def waiter_for(self, wanted: Lock) -> Waiter | None:
+        waiters = self._waiting.get(wanted.obj, ())
+        return next((one for one in waiters if one.lock._replace(origin=wanted.origin) == wanted), None)
+
+    def accept(self, waiter: Waiter) -> None:
+        """Turn an offer into a lock, if it still stands.  The client counts on it, so no quota may refuse it."""
+        if waiter.is_offered:
+            self._dequeue(waiter)
+            self._store(waiter.lock, _with(self._held.get(waiter.lock.obj, ()), waiter.lock))
+
+    def withdraw(self, waiter: Waiter) -> None:
+        """Forget a request, offered or not, if it is still there."""
+        if waiter in self._waiting.get(waiter.lock.obj, ()):
+            self._dequeue(waiter)
+            self._wake(waiter.lock)
+
+    def free(self, doomed: Doomed) -> int:
+        """End the locks and requests of some hosts; how many those were."""
+        waiters = [one for one in self.waiting() if doomed(one.lock.owner.host, one.lock.origin)]
+        locks = {lock for lock in self.held() if doomed(lock.owner.host, lock.origin)}
+        for waiter in waiters:
+            self._dequeue(waiter)
+        for lock in locks:
+            self._lock_quota.count(lock.owner.host.address, -1)
+        ended = [*locks, *(waiter.lock for waiter in waiters)]
+        for obj, sample in {lock.obj: lock for lock in ended}.items():
+            if left := [lock for lock in self._held.pop(obj, ()) if lock not in locks]:
+                self._held[obj] = left
+            self._wake(sample._replace(start=0, end=END))
+        return len(ended)
+
+    def _offers(self, obj: int) -> list[Waiter]:
+        return [waiter for waiter in self._waiting.get(obj, ()) if waiter.is_offered]
+
+    def _accept_touched(self, span: Lock) -> None:
+        """An owner's next call may overtake its answer to an offer, which must then change nothing any more."""
+        for waiter in self._offers(span.obj):
+            if waiter.lock.owner == span.owner and waiter.lock.overlaps(span):
+                self.accept(waiter)
+
+    def _change(self, span: Lock, locks: list[Lock]) -> None:
+        self._lock_quota.require(span.owner.host.address, len(locks) - len(self._held.get(span.obj, ())))
+        self._store(span, locks)
+
+    def _store(self, span: Lock, locks: list[Lock]) -> None:
+        self._lock_quota.count(span.owner.host.address, len(locks) - len(self._held.pop(span.obj, ())))
+        if locks:
+            self._held[span.obj] = locks
+        self._wake(span)
+
+    def _dequeue(self, waiter: Waiter) -> None:
+        waiter.is_offered = False
+        self._waiter_quota.count(waiter.lock.owner.host.address, -1)
+        self._waiting[waiter.lock.obj].remove(waiter)
+        if not self._waiting[waiter.lock.obj]:
+            del self._waiting[waiter.lock.obj]
+
+    def _wake(self, changed: Lock) -> None:
+        for waiter in self._waiting.get(changed.obj, ()):
+            if not waiter.is_offered and waiter.lock.overlaps(changed) and not self.obstacle(waiter.lock):
+                waiter.is_offered = True
+                self._offer(waiter)
+
+
+def _without(locks: Iterable[Lock], span: Lock) -> Iterator[Lock]:
+    for lock in locks:
+        if not lock.overlaps(span) or lock.owner != span.owner:
+            yield lock
+            continue
+        if lock.start < span.start:
+            yield lock._replace(end=span.start)
+        if span.end < lock.end:
+            yield lock._replace(start=span.end)
+
+
+def _with(locks: Iterable[Lock], new: Lock) -> list[Lock]:
+    """The new lock replaces what its owner had there, and joins neighbours of its kind."""
+    others, joined = [], new
+    for lock in _without(locks, new):
+        touches = lock.end == new.start or new.end == lock.start
+        if touches and lock._replace(start=new.start, end=new.end) == new:
+            joined = joined._replace(start=min(lock.start, joined.start), end=max(lock.end, joined.end))
+        else:
+            others.append(lock)
+    return [*others, joined]

@@ -1,0 +1,85 @@
+"""Numbers and structures of NLM v4 (RFC 1813, appendix II) and NSM (X/Open XNFS, chapter 11)."""
+
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from qunfs.nfsd.locks.table import END, Host, Lock, Owner
+from qunfs.nfsd.rpc import RpcCall
+from qunfs.nfsd.xdr import hyper, opaque, uints
+
+NLM_PROGRAM: Final = 100021
+NLM_V4: Final = 4
+NSM_PROGRAM: Final = 100024
+NSM_V1: Final = 1
+SM_STAT: Final = 1
+SM_NOTIFY: Final = 6
+
+NETOBJ_BYTES_MAX: Final = 1024
+NAME_BYTES_MAX: Final = 255
+"""As in AUTH_SYS and DNS."""
+
+AS_MESSAGE: Final = 5
+AS_RESULT: Final = 10
+"""Added to the number of a procedure, these give its forms _MSG and _RES."""
+
+
+class nlm4_proc(IntEnum):
+    """Procedures."""
+
+    TEST = 1
+    LOCK = 2
+    CANCEL = 3
+    UNLOCK = 4
+    GRANTED = 5
+    SHARE = 20
+    UNSHARE = 21
+    NM_LOCK = 22
+    FREE_ALL = 23
+
+
+class nlm4_stats(IntEnum):
+    """Results."""
+
+    GRANTED = 0
+    DENIED = 1
+    DENIED_NOLOCKS = 2
+    BLOCKED = 3
+    DENIED_GRACE_PERIOD = 4
+    ROFS = 6
+    STALE_FH = 7
+    FAILED = 9
+
+
+class nlm4_lock(NamedTuple):
+    """A range as a client names it."""
+
+    file: bytes
+    owner: Owner
+    offset: int
+    length: int
+
+    def on(self, obj: int, exclusive: bool) -> Lock:
+        end = min(self.offset + self.length, END) if self.length else END
+        return Lock(obj, self.owner, self.offset, end, exclusive)
+
+    def encoded(self) -> bytes:
+        names = opaque(self.owner.host.name) + opaque(self.file) + opaque(self.owner.handle)
+        return names + uints(self.owner.svid) + hyper(self.offset) + hyper(self.length)
+
+
+def read_names(call: RpcCall) -> tuple[Host, bytes, bytes]:
+    """Host, file handle and owner's handle, with which locks and shares begin."""
+    host = Host(call.peer.address, call.arguments.opaque(NAME_BYTES_MAX))
+    return host, call.arguments.opaque(NETOBJ_BYTES_MAX), call.arguments.opaque(NETOBJ_BYTES_MAX)
+
+
+def read_lock(call: RpcCall) -> nlm4_lock:
+    """The next argument."""
+    host, file, handle = read_names(call)
+    return nlm4_lock(file, Owner(host, call.arguments.uint(), handle), call.arguments.hyper(), call.arguments.hyper())
+
+
+def holder(lock: Lock) -> bytes:
+    """An nlm4_holder.  The owner's handle is left empty: it is nobody else's business."""
+    length = 0 if lock.end == END else lock.end - lock.start
+    return uints(lock.exclusive, lock.owner.svid) + opaque(b"") + hyper(lock.start) + hyper(length)

@@ -1,0 +1,117 @@
+"""The portmapper's protocol (RFC 1833): a table that tells of one server and never changes, and asking another."""
+
+import ipaddress
+import re
+import socket
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+import trio
+
+from qunfs.nfsd.rpc import Address, Program, RpcCall
+from qunfs.nfsd.rpc_client import NotRun, RpcClient
+from qunfs.nfsd.xdr import FALSE, Reader, linked, opaque, uint, uints
+
+PORTMAP_PORT: Final = 111
+PORTMAP_PROGRAM: Final = 100000
+PORTMAP_V2: Final = 2
+RPCBIND_V3: Final = 3
+RPCBIND_V4: Final = 4
+SET: Final = 1
+UNSET: Final = 2
+GET: Final = 3
+"""GETPORT in version 2, GETADDR later."""
+DUMP: Final = 4
+
+_TEXT_BYTES_MAX: Final = 255
+_PROTOCOLS: Final = {b"tcp": socket.IPPROTO_TCP, b"udp": socket.IPPROTO_UDP}
+_UNIVERSAL: Final = re.compile(rb"(.+)\.([0-9]{1,3})\.([0-9]{1,3})")
+
+
+class Entry(NamedTuple):
+    """Where a program is served."""
+
+    program: int
+    version: int
+    netid: bytes
+    host: bytes = b""
+    port: int = 0
+
+    @property
+    def universal_address(self) -> bytes:
+        return b"%s.%d.%d" % (self.host, *divmod(self.port, 256)) if self.host else b""
+
+    def encoded(self) -> bytes:
+        texts = (self.netid, self.universal_address, b"qunfs")
+        return uints(self.program, self.version) + b"".join(map(opaque, texts))
+
+
+def read_entry(reader: Reader) -> Entry:
+    """An rpcb, less its owner."""
+    entry = Entry(reader.uint(), reader.uint(), reader.opaque(_TEXT_BYTES_MAX), *_read_address(reader))
+    reader.opaque(_TEXT_BYTES_MAX)
+    return entry
+
+
+def _read_address(reader: Reader) -> tuple[bytes, int]:
+    found = _UNIVERSAL.fullmatch(reader.opaque(_TEXT_BYTES_MAX))
+    return (found[1], int(found[2]) * 256 + int(found[3])) if found else (b"", 0)
+
+
+def entries_of(programs: Sequence[Program], protocol: bytes, host: str, port: int) -> list[Entry]:
+    """Those for the programs on one socket."""
+    places = [(protocol + b"6" if ":" in host else protocol, host.encode())]
+    if host == "::":
+        places.append((protocol, b"0.0.0.0"))
+    return [Entry(one.number, one.version, *place, port) for one in programs for place in places]
+
+
+class Portmapper:
+    """Answers questions.  It takes no registrations and forwards no calls."""
+
+    def __init__(self, entries: Sequence[Entry], host: str) -> None:
+        old = {SET: _refuse, UNSET: _refuse, GET: self._getport, DUMP: self._dump_ports}
+        new = {SET: _refuse, UNSET: _refuse, GET: self._getaddr, DUMP: self._dump_addresses}
+        versions = {PORTMAP_V2: old, RPCBIND_V3: new, RPCBIND_V4: new}
+        self.programs: Final = [Program(PORTMAP_PROGRAM, *version) for version in versions.items()]
+        own = [entry for protocol in _PROTOCOLS for entry in entries_of(self.programs, protocol, host, PORTMAP_PORT)]
+        self._entries = [*own, *entries]
+
+    async def _getport(self, call: RpcCall) -> bytes:
+        """Whatever the version, as with rpcbind: the program itself then says which it has."""
+        program, _version, protocol, _port = (call.arguments.uint() for _ in range(4))
+        ports = (one.port for one in self._entries if (one.program, _PROTOCOLS.get(one.netid)) == (program, protocol))
+        return uint(next(ports, 0))
+
+    async def _getaddr(self, call: RpcCall) -> bytes:
+        asked = read_entry(call.arguments)
+        for entry in self._entries:
+            if (entry.program, entry.netid) == (asked.program, asked.netid):
+                if asked.host and ipaddress.ip_address(entry.host.decode()).is_unspecified:
+                    entry = entry._replace(host=asked.host)  # the caller says under which address it knows us
+                return opaque(entry.universal_address)
+        return opaque(b"")
+
+    async def _dump_ports(self, _call: RpcCall) -> bytes:
+        of_ipv4 = [one for one in self._entries if one.netid in _PROTOCOLS]
+        return linked([uints(one.program, one.version, _PROTOCOLS[one.netid], one.port) for one in of_ipv4])
+
+    async def _dump_addresses(self, _call: RpcCall) -> bytes:
+        return linked([entry.encoded() for entry in self._entries])
+
+
+async def _refuse(_call: RpcCall) -> bytes:
+    return FALSE
+
+
+async def ask_for_port(stream: trio.SocketStream, address: Address, program: int, version: int) -> int:
+    """A program's TCP port, from the portmapper at an address.  A host in the answer is ignored.  Raises FAILURES."""
+    if address.version == 4:
+        question = uints(program, version, socket.IPPROTO_TCP, 0)
+        port = (await RpcClient(stream, PORTMAP_PROGRAM, PORTMAP_V2).call(GET, question)).uint()
+    else:
+        question = Entry(program, version, b"tcp6").encoded()
+        _, port = _read_address(await RpcClient(stream, PORTMAP_PROGRAM, RPCBIND_V3).call(GET, question))
+    if not 0 < port < 1 << 16:
+        raise NotRun(f"its portmapper does not know program {program}")
+    return port

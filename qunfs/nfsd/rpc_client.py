@@ -1,0 +1,60 @@
+"""The few calls that a server makes itself: to rpcbind, and back to its clients."""
+
+import secrets
+from typing import Final
+
+import trio
+
+from qunfs.nfsd.records import RecordDecoder, marked
+from qunfs.nfsd.rpc import AUTH_NONE, CALL, REPLY, VERSION, accept_stat
+from qunfs.nfsd.xdr import Garbage, Reader, uints
+
+_VERIFIER_BYTES_MAX: Final = 400
+
+
+class NotRun(Exception):
+    """The other side has certainly not run a call."""
+
+
+FAILURES: Final = (NotRun, Garbage, OSError, trio.BrokenResourceError, trio.TooSlowError)
+
+
+def reason(error: Exception) -> str:
+    """One of the failures in words."""
+    cause = error.__cause__ or error
+    return (cause.strerror if isinstance(cause, OSError) else str(error)) or "no answer"
+
+
+class RpcClient:
+    """One call at a time to one program.  Methods raise FAILURES."""
+
+    def __init__(self, stream: trio.SocketStream, program: int, version: int, reply_bytes_max: int = 4096) -> None:
+        self.stream: Final = stream
+        self._program, self._version, self._reply_bytes_max = program, version, reply_bytes_max
+
+    async def send(self, procedure: int, arguments: bytes) -> int:
+        """Make a call without waiting for a reply; its xid."""
+        xid = secrets.randbits(32)
+        header = uints(xid, CALL, VERSION, self._program, self._version, procedure, AUTH_NONE, 0, AUTH_NONE, 0)
+        await self.stream.send_all(marked(header + arguments))
+        return xid
+
+    async def call(self, procedure: int, arguments: bytes = b"") -> Reader:
+        """The result, which is as untrusted as any call."""
+        xid, decoder = await self.send(procedure, arguments), RecordDecoder()
+        while (record := decoder.take_untrusted()) is None:
+            if decoder.held >= self._reply_bytes_max:
+                raise Garbage("the reply is too long")
+            if not (data := await self.stream.receive_some(self._reply_bytes_max)):
+                raise Garbage("the connection ends without a reply")
+            decoder.feed(bytes(data))
+        reply = Reader(record)
+        if (reply.uint(), reply.uint()) != (xid, REPLY):
+            raise Garbage("not the reply to the call")
+        if reply.boolean():
+            raise NotRun("the call is denied")
+        reply.uint()
+        reply.opaque(_VERIFIER_BYTES_MAX)
+        if (status := reply.enum(accept_stat)) is not accept_stat.SUCCESS:
+            raise NotRun(status.name)
+        return reply
