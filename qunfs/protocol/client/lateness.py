@@ -17,11 +17,20 @@ class Lateness:
 
     def __init__(self) -> None:
         self._owed: dict[int, float] = {}
+        self._counted_from: dict[int, float] = {}
         self._counted_until: dict[int, float] = {}
+        """The last stretch of waiting without a gap."""
 
     def is_excused(self, server: int, late_s: float, now: float) -> bool:
         """Count a late reply; whether the server is within its allowance.  Waits that overlap count once."""
         since = now - self._counted_until.get(server, now - late_s)
         owed = max(0.0, self._owed.get(server, 0.0) - ALLOWED_SHARE * since) + min(late_s, since)
+        owed += self._reach_back(server, now - late_s, late_s > since)
         self._owed[server], self._counted_until[server] = min(owed, 2 * ALLOWED_S), now
         return owed <= ALLOWED_S
+
+    def _reach_back(self, server: int, began: float, overlaps: bool) -> float:
+        """The part of a wait before the stretch that is counted: a liar would answer its newest request first."""
+        counted_from = self._counted_from.get(server, began) if overlaps else began
+        self._counted_from[server] = min(began, counted_from)
+        return max(0.0, counted_from - began)

@@ -183,6 +183,8 @@ class QuorumRpc:
         self._missed: dict[int, float] = {}
         """When each of these was sent the request whose probe deadline it missed first."""
         self._lateness = Lateness()
+        self._unexcused: dict[int, float] = {}
+        """Until when servers that have used up their allowance are asked last, whatever else they answer in time."""
         self.silent_again: list[int] = []
         """Servers that were late, had their time, and were late again with nothing said in between."""
         self._round_trip = _FIRST_ROUND_TRIP_S
@@ -285,8 +287,8 @@ class QuorumRpc:
             order = phase.order
             if phase.asked or len(reachable) < self._quorums.n:
                 order = [s for s in order if s not in phase.asked and s in reachable]
-            if self._slow:
-                order = sorted(order, key=lambda s: (self._slow.get(s, 0.0) > now, s in self._silent))
+            if self._slow or self._unexcused:
+                order = sorted(order, key=lambda s: (self._is_asked_last(s, now), s in self._silent))
             more = self._quorums.to_ask(prompt, order, phase.wanted - hopeful)
             self._send(phase, more, now)
         if not more and now < phase.probe_at:
@@ -295,6 +297,11 @@ class QuorumRpc:
         if patience < PROBE_MIN_S:
             patience = PROBE_MIN_S
         phase.probe_at = now + (patience if patience < PROBE_MAX_S else PROBE_MAX_S)
+
+    def _is_asked_last(self, server: int, now: float) -> bool:
+        if self._unexcused.get(server, math.inf) <= now:
+            del self._unexcused[server]
+        return server in self._unexcused or self._slow.get(server, 0.0) > now
 
     def _send(self, phase: Phase, servers: Sequence[int], now: float) -> None:
         self.counters["requests"] += len(servers)
@@ -413,8 +420,11 @@ class QuorumRpc:
     def _speaks_again(self, server: int, now: float) -> None:
         """After a short pause it has its place in the preferred quorums back at once."""
         self._silent.discard(server)
-        if self._lateness.is_excused(server, now - self._missed.pop(server), now):
+        missed = self._missed.pop(server)
+        if self._lateness.is_excused(server, now - missed, now):
             self._slow.pop(server, None)
+        else:
+            self._unexcused[server] = missed + SLOW_FOR_S
 
     def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
         """Update the estimate of a round trip, or mark the server as slow.
@@ -430,4 +440,4 @@ class QuorumRpc:
         elif phase.replies > usual and taken > SLOW_TIMES * phase.usual_s and taken > phase.usual_s + SETTLE_MIN_S:
             late_s = taken - phase.usual_s
             if not self._lateness.is_excused(server, late_s, now):
-                self._slow[server] = now + SLOW_FOR_S
+                self._slow[server] = self._unexcused[server] = now + SLOW_FOR_S

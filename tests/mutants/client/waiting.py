@@ -11,6 +11,7 @@ CLIENT = "docs/protocol.md, a client alone"
 
 WAITING = "docs/protocol.md, how long to wait"
 
+DELAYS = "tests/adversaries/test_chosen_delays.py::test_each_liar_costs_its_allowance_at_most"
 LATE = "tests/protocol/test_lateness.py"
 RULES = "tests/protocol/test_rules_client.py"
 
@@ -77,3 +78,15 @@ def every_pause_changes_the_quorum() -> None:
 def every_pause_is_excused() -> None:
     """A liar that is always a little late slows every operation."""
     returns(Lateness.is_excused, True)
+
+
+@mutant("replies in time do not undo lateness", WAITING, f"{DELAYS}[1-oldest_first-before the probe]")
+def one_prompt_reply_is_pardon() -> None:
+    """A liar holds all requests but the newest, again and again."""
+    replace(QuorumRpc._is_asked_last, lambda self, server, now: self._slow.get(server, 0.0) > now)
+
+
+@mutant("the longest of overlapping waits counts", WAITING, f"{DELAYS}[1-newest_first-before the probe]")
+def the_first_of_overlapping_waits_counts() -> None:
+    """A liar that answers its newest request first has several times its allowance."""
+    returns(Lateness._reach_back, 0.0)
