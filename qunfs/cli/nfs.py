@@ -1,6 +1,5 @@
 """``qunfs nfs``: serve a cluster's file system to NFS clients."""
 
-import math
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -70,8 +69,6 @@ def nfs(
     from qunfs.nfsd.server import parse_listen
     from qunfs.paths import absolute
 
-    if math.isnan(grace) or math.isnan(wait):
-        raise typer.BadParameter("--grace and --wait take a number of seconds")
     try:
         host, port = parse_listen(listen)
         given = [one for line in export or ([] if exports else [DEFAULT]) for one in parse_line(line)]

@@ -26,6 +26,7 @@ COMMANDS = [
         "serve",
         "mount",
         "umount",
+        "nfs",
         "status",
         "rebuild",
         "fsck",

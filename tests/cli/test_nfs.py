@@ -1,0 +1,96 @@
+"""``qunfs nfs`` as a new user uses and misuses it."""
+
+import re
+import signal
+import socket
+
+import pytest
+from typer.testing import CliRunner
+
+from qunfs.cli.nfs_process import mount_command
+from qunfs.cli.program import program
+from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
+from tests.nfsd.locks.machine import Machine, eventually
+
+ANY_PORT = ("--listen", "127.0.0.1:0")
+EVERYWHERE = "0.0.0.0"  # noqa: S104 - nothing listens there
+MIXED = [DEFAULT, "/home 192.0.2.0/24"]
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory):
+    made = Machine(tmp_path_factory.mktemp("nfs"))
+    with made.replica():
+        yield made
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "advice"),
+    [
+        ("--listen", "2049", "such as 127.0.0.1:2049"),
+        ("--listen", "::1", "[::1]:2049"),
+        ("--listen", "127.0.0.1:65536", "an address and a port"),
+        ("--export", "", "exports nothing"),
+        ("--export", "/home", "add a client"),
+        ("--export", "/ localhost (rw)", "without blanks"),
+        ("--export", "/ localhost(no_root_sqash)", "did you mean no_root_squash?"),
+        ("--portmapper", "yes", "'register', 'serve'"),
+        ("--grace", "0", "--grace"),
+        ("--grace", "nan", "--grace"),
+    ],
+)
+def test_wrong_usage_is_explained(tmp_path, option, value, advice):
+    words = ["nfs", str(tmp_path), option, value]
+    done = CliRunner().invoke(program(words), words)
+    assert done.exit_code == 2
+    assert advice in " ".join(done.output.split())
+
+
+@pytest.mark.parametrize(
+    ("lines", "host", "has_portmapper", "expected"),
+    [
+        (MIXED, "127.0.0.1", True, "tcp,PORTS,nolock 127.0.0.1:/"),
+        (MIXED, "::1", False, "proto=tcp6,PORTS,nolock '[::1]:/'"),
+        (MIXED, "192.0.2.1", False, "tcp,PORTS,nolock 192.0.2.1:/home"),
+        (MIXED, "192.0.2.1", True, "tcp,PORTS 192.0.2.1:/home"),
+        (MIXED, "::", True, "tcp,PORTS HOST:/home"),
+        ([DEFAULT], EVERYWHERE, True, "tcp,PORTS,nolock 127.0.0.1:/"),
+        (['"/my files" *'], EVERYWHERE, True, "tcp,PORTS 'HOST:/my files'"),
+        (["/far 192.0.2.7", "/near *"], "127.0.0.1", False, "tcp,PORTS,nolock 127.0.0.1:/near"),
+    ],
+)
+def test_the_mount_command_suits_address_exports_and_portmapper(lines, host, has_portmapper, expected):
+    command = mount_command(Exports([one for line in lines for one in parse_line(line)]), host, 7, has_portmapper)
+    assert command == f"mount -t nfs -o vers=3,{expected.replace('PORTS', 'port=7,mountport=7')} /mnt"
+
+
+def test_it_serves_shows_in_status_and_keeps_a_second_one_out(machine):
+    with machine.nfs(*ANY_PORT) as server:
+        form = r"mount -t nfs -o vers=3,tcp,port=(\d+),mountport=\1,nolock 127.0.0.1:/ /mnt"
+        port = int(re.fullmatch(form, server.mount_command())[1])
+        server.says("any user of this machine can act as any other")
+        with socket.create_connection(("127.0.0.1", port)):
+            assert "--standby" in machine.refusal(*ANY_PORT)
+            assert "choose another port" in machine.refusal("--listen", f"localhost:{port}", "--client", "client-2")
+            eventually(lambda: "NFS client 127.0.0.1: 1 connection, 0 calls" in machine.qunfs("status").stdout)
+            with machine.nfs(*ANY_PORT, "--standby") as standby:
+                standby.says("standing by")
+                assert standby.end(signal.SIGTERM) == 0
+            assert server.end(signal.SIGINT) == 0
+        assert server.process.stdout.read() == ""
+    assert "nfs://" not in machine.qunfs("status").stdout
+
+
+def test_it_warns_of_exports_that_nobody_can_mount(machine):
+    with machine.nfs(*ANY_PORT, "--export", "/missing 192.0.2.0/24(rw)") as server:
+        server.mount_command()
+        server.says("add --listen")
+        server.says("export /missing cannot be mounted")
+        assert server.end(signal.SIGHUP) == 0
+
+
+def test_what_is_missing_is_named(tmp_path):
+    down = Machine(tmp_path)
+    assert "qunfs up" in down.refusal(*ANY_PORT, "--wait", "1")
+    assert "--exports names a file" in down.refusal(*ANY_PORT, "--exports", tmp_path / "none")
+    assert "client-1" in down.refusal(*ANY_PORT, "--client", "nobody")

@@ -1,0 +1,108 @@
+"""A server in this process, and two client machines that it can call back."""
+
+import contextlib
+import math
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from fuse_client.contents import ContentStore
+from qunfs.nfsd.access import Access
+from qunfs.nfsd.connections import Connections
+from qunfs.nfsd.exports import Exports, parse_line
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.manager import LockBounds, LockManager
+from qunfs.nfsd.rpc import Dispatcher, Program, RpcCall
+from qunfs.nfsd.server import NfsServer, listen
+from qunfs.nfsd.xdr import opaque, uints
+from qunfs.objects import REGISTRY
+from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from tests.nfs.conftest import ROOT_USER, house_on
+from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
+from tests.support.local_qu import START_NS, LocalQu
+
+EXPORTS = (
+    "/ localhost(rw,no_root_squash,insecure)",
+    "/ro localhost(insecure)",
+    "/secure localhost(rw,no_root_squash)",
+    "/far 192.0.2.1(rw,insecure)",
+)
+
+
+async def until(condition) -> None:
+    with trio.fail_after(PATIENCE_S):
+        while not condition():  # noqa: ASYNC110 - the server has no event for it
+            await trio.sleep(0.005)
+
+
+class Daemons:
+    """A client machine's portmapper, lockd and statd, on one port."""
+
+    def __init__(self, port: int) -> None:
+        self.told_port = port
+        self.answer = opaque(b"") + uints(GRANTED)
+        self.heard: list[tuple[int, bytes]] = []
+        programs = [
+            Program(*PORTMAP, {3: self._getport}),
+            Program(*NLM, dict.fromkeys((5, 11, 12, 13, 14), self._hear)),
+            Program(*NSM, {6: self._hear}),
+        ]
+        self.serve = Connections(Dispatcher(programs), lambda _: True).serve
+
+    async def next(self) -> tuple[int, bytes]:
+        await until(lambda: self.heard)
+        return self.heard.pop(0)
+
+    async def _getport(self, call: RpcCall) -> bytes:
+        return uints(self.told_port)
+
+    async def _hear(self, call: RpcCall) -> bytes:
+        self.heard.append((call.procedure, call.arguments.rest()))
+        return self.answer
+
+
+class Site:
+    def __init__(self, folder: Path, portmap_port: int) -> None:
+        self.folder, self._portmap_port = folder, portmap_port
+        self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
+        self.access = Access(Exports([one for line in EXPORTS for one in parse_line(line)]), bytes(32))
+        self.anns, self.bobs = Daemons(portmap_port), Daemons(portmap_port)
+        self.obj = 0
+
+    def handle(self, export: bytes = b"/") -> bytes:
+        return self.access.handles.make(export, ROOT, self.obj)
+
+    @contextlib.asynccontextmanager
+    async def serving(self, grace_s: float = math.inf, **bounds: tuple[int, int]):
+        """One life of the server; gives the clients ann and bob."""
+        with contextlib.closing(ContentStore(self.folder)) as store, listen("127.0.0.1", 0) as listener:
+            callbacks, service = Callbacks("127.0.0.1", self._portmap_port), self.house.service
+            self.locks = LockManager(self.folder, callbacks, grace_s, LockBounds(**bounds))
+            self.server = NfsServer(service, self.access, FileData(service, store), ROOT_USER, locks=self.locks)
+            async with _running(partial(self.server.serve, listener)):
+                ann = Client(listener.getsockname()[1], self.handle())
+                yield ann, replace(ann, address="127.0.21.3", name=b"bob")
+
+
+@contextlib.asynccontextmanager
+async def _running(*tasks):
+    async with trio.open_nursery() as nursery:
+        for task in tasks:
+            nursery.start_soon(task)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch):
+    monkeypatch.setattr("qunfs.nfsd.locks.callbacks.PATIENCE_S", PATIENCE_S)
+    with listen("127.0.21.2", 0) as hers, listen("127.0.21.3", hers.getsockname()[1]) as his:
+        made = Site(tmp_path, hers.getsockname()[1])
+        made.obj = await made.house.make(ROOT, b"file")
+        async with _running(partial(made.anns.serve, hers), partial(made.bobs.serve, his)):
+            yield made

@@ -1,0 +1,112 @@
+"""Reboots of clients, restarts of the server, and the monitor list between them."""
+
+import json
+from dataclasses import replace
+from ipaddress import ip_address
+
+import pytest
+
+from qunfs.nfsd.locks.monitor_list import FILE_NAME, MonitorList
+from qunfs.nfsd.locks.table import Host, Quota
+from qunfs.nfsd.rpc import Peer
+from qunfs.nfsd.xdr import opaque, uints
+from qunfs.protocol.model.errors import LocalError
+from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NSM
+from tests.nfsd.locks.conftest import until
+
+
+def listed(site) -> list[str]:
+    return [name for _, name in json.loads((site.folder / FILE_NAME).read_text())["hosts"]]
+
+
+async def test_a_reboot_ends_that_machines_earlier_locks_only(site):
+    async with site.serving() as (ann, bob):
+        await ann.lock(0, 1)
+        await replace(ann, state=5).lock(1, 1)
+        await replace(ann, name=b"neighbour").lock(2, 1)
+        await bob.notify(b"ann", 5)
+        assert await bob.lock(0, 1, block=True) == BLOCKED
+        await ann.notify(b"ANN.example.org", 5)
+        await site.bobs.next()
+        assert [await bob.lock(at, 1) for at in range(3)] == [GRANTED, DENIED, DENIED]
+
+
+async def test_on_a_secure_export_only_root_can_tell_of_a_reboot(site):
+    async with site.serving() as (ann, bob):
+        answer, root = site.server.dispatcher.answer_untrusted, Peer(ip_address(ann.address), 700)
+        await answer(ann.message(NLM, 2, COOKIE + replace(ann, file=site.handle(b"/secure")).locking()), root)
+        await ann.notify(b"ann", 5)
+        assert await bob.lock() == DENIED
+        await answer(ann.message(NSM, 6, opaque(b"ann") + uints(5)), root)
+        assert await bob.lock() == GRANTED
+
+
+async def test_after_restarts_only_former_holders_may_lock(site):
+    async with site.serving() as (ann, _):
+        await ann.lock()
+        assert listed(site) == ["ann"]
+    for reclaims in (False, True):
+        earlier = site.locks.state
+        async with site.serving() as (ann, bob):
+            assert site.locks.state > earlier
+            assert await site.anns.next() == (6, opaque(b"127.0.0.1") + uints(site.locks.state | 1))
+            assert (await ann.call(NSM, 1, opaque(b""))).rest() == uints(0, site.locks.state)
+            assert await bob.lock() == await bob.test() == await bob.share(0, 1) == await ann.lock() == GRACE
+            assert await bob.lock(reclaim=True) == DENIED
+            if reclaims:
+                assert await ann.lock(reclaim=True) == GRANTED
+
+
+async def test_a_notification_is_repeated_until_it_is_heard(site, caplog, monkeypatch):
+    monkeypatch.setattr("qunfs.nfsd.locks.manager.NOTIFY_AGAIN_S", 0.01)
+    async with site.serving() as (ann, _):
+        await ann.lock()
+    port, site.anns.told_port = site.anns.told_port, 0
+    async with site.serving():
+        await until(lambda: "cannot be told to reclaim" in caplog.text)
+        site.anns.told_port = port
+        await site.anns.next()
+
+
+async def test_who_misses_one_grace_period_cannot_reclaim_in_the_next(site):
+    async with site.serving() as (ann, _):
+        await ann.lock()
+    async with site.serving(grace_s=0) as (ann, bob):
+        await until(lambda: not site.locks.in_grace)
+        assert await ann.lock(reclaim=True) == DENIED
+        assert await bob.lock() == GRANTED
+        assert listed(site) == ["bob"]
+    async with site.serving() as (ann, _):
+        assert await ann.lock(reclaim=True) == DENIED
+
+
+async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch):
+    async with site.serving() as (ann, _):
+        assert await ann.lock() == await ann.unlock() == GRANTED
+    monkeypatch.setattr("qunfs.nfsd.locks.manager.SWEEP_S", 0.01)
+    async with site.serving() as (ann, bob):
+        assert await bob.lock() == await bob.unlock() == await ann.lock() == GRANTED
+        await until(lambda: listed(site) == ["ann"])
+
+
+async def test_no_lock_is_granted_that_could_not_be_reclaimed(site):
+    async with site.serving() as (ann, bob):
+        (site.folder / FILE_NAME).mkdir()
+        assert await ann.lock() == FAILED
+        (site.folder / FILE_NAME).rmdir()
+        assert await bob.lock() == GRANTED
+
+
+def test_format_1_is_read_and_any_name_survives(tmp_path):
+    (tmp_path / FILE_NAME).write_text('{"format": 1, "state": 2000000001, "hosts": [["::1", "ann"]]}')
+    odd = Host(ip_address("192.0.2.1"), bytes(range(255)))
+    MonitorList(tmp_path, Quota("hosts", 9, 9)).add(odd)
+    again = MonitorList(tmp_path, Quota("hosts", 9, 9))
+    assert (again.state, again.hosts) == (2000000005, {odd, Host(ip_address("::1"), b"ann")})
+
+
+@pytest.mark.parametrize("text", ["", "[]", "{}", '{"format": 2}', '{"format": 1, "state": 1, "hosts": [["a", 1]]}'])
+def test_a_list_that_is_not_understood_is_not_taken_for_empty(tmp_path, text):
+    (tmp_path / FILE_NAME).write_text(text)
+    with pytest.raises(LocalError, match=f"{FILE_NAME} .*remove it"):
+        MonitorList(tmp_path, Quota("hosts", 9, 9))
