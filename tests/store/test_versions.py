@@ -605,3 +605,21 @@ def test_what_waits_in_memory_and_is_not_in_the_log_counts_as_rows():
     assert store._waiting == 2
     store.add_version(OBJECT, timestamp(4), timestamp(1), {b"a": b""}, b"")
     assert store._waiting == 3
+
+
+def _update(store: VersionStore, time: int, changes: dict[bytes, bytes | None]) -> None:
+    store.add_version(OBJECT, record(time).lt, store.history(OBJECT).head.src, changes, b"")
+    store.set_history(OBJECT, records(time))
+
+
+def test_short_rows_of_a_busy_object_are_read_once_between_checkpoints():
+    rows = CountingRows()
+    store = VersionStore(rows, GENESIS)
+    for time, mark in ((1, None), (3, b"one"), (5, b"other"), (7, None)):
+        _update(store, time, {b"mark": mark, b"long": bytes(1000)})
+        store.checkpoint()
+        _update(store, time + 1, {b"count": bytes(time)})
+        for key, value, reads in ((b"mark", mark, 1), (b"long", bytes(1000), 3)):
+            rows.reset()
+            assert [store.open(OBJECT, record(time + 1).lt).get(key) for _ in range(3)] == [value] * 3
+            assert rows.gets == reads

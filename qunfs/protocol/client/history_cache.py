@@ -96,7 +96,7 @@ class HistoryCache:
                         break
                 else:
                     raise LocalError("a request shows a history that is not held")
-                if not one.vectors or one.history != history:
+                if not one.vectors or (one.history is not history and one.history != history):
                     raise LocalError("a request shows a history that is not held with MACs")
                 vector = one.vectors[server]
                 vectors.append(vector if len(vector) == size else vector[one.at : one.at + size])

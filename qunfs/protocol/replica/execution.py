@@ -133,7 +133,8 @@ def _run_marked(
     execution = run_method(method, operation, views)
     if execution.code is not _OK:
         return execution
-    note_disturbance(operation.lease, views, earlier)
+    if operation.passes or earlier:  # otherwise another's mark would have been in the way
+        note_disturbance(operation.lease, views, earlier)
     if reports and operation.lease:
         return Execution(_OK, with_report(execution.answer, operation.lease, views, earlier), True)
     return execution

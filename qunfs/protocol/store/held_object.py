@@ -29,6 +29,7 @@ class HeldObject:
         "header_key",
         "history",
         "keys",
+        "memo",
         "moved",
         "obj",
         "prefix",
@@ -56,6 +57,8 @@ class HeldObject:
         """What may differ from the head's rows; None where a row goes away."""
         self.keys: list[bytes] = []
         """Some of the keys of ``rows``, in order: see :class:`~qunfs.protocol.store.interface.Overlay`."""
+        self.memo: dict[bytes, bytes | None] | None = None
+        """Some stored rows of the head, while the object is dirty."""
         self.gone: set[bytes] | None = None
         """The versions whose stored record is of no use any more."""
         self.added: Version | None = None
@@ -100,6 +103,7 @@ class HeldObject:
         self.apart = (*[other for other in self.apart if other is not ground], left)
         self.prefix, self.tree.root, self.rows, self.keys = ground.prefix, ground.root, ground.rows, ground.keys
         self.stored = self.moved = True
+        self.memo = None
         return ground.at
 
     def record(self, version: Version, parent: bytes, answer: bytes, changes: FlatChanges) -> int:
@@ -141,6 +145,7 @@ class HeldObject:
         for wire in self.gone or ():
             records.append((prefix + wire, None))
         self.gone = None
+        self.memo = None
         self.rows.clear()
         self.keys.clear()
         self.added, self.redo = None, _NOTHING

@@ -112,6 +112,10 @@ class MemoryRows:
 NO_ROWS: Final = MemoryRows()
 """The rows of an object that has none; nothing is ever put there."""
 
+_MEMO_ROWS: Final = 8
+_MEMO_ROW_BYTES: Final = 128
+"""Enough for what every update reads and few change: an object's type and mark."""
+
 
 class Overlay:
     """One version of an object's state; what is written here is seen here only.
@@ -121,18 +125,25 @@ class Overlay:
 
     ``keys``, where given, is a list that goes with ``under`` and starts empty: its keys in order, as far as somebody
     has needed them.  It is brought up to date here and may serve again, as long as ``under`` only ever gains keys.
+    ``memo`` keeps a few short rows, or their absence, for the next overlay; it serves until the rows change.
     """
 
-    __slots__ = ("_keys", "_prefix", "_read", "_rows", "_under", "version", "writes")
+    __slots__ = ("_keys", "_memo", "_prefix", "_read", "_rows", "_under", "version", "writes")
 
     def __init__(
-        self, rows: Rows, prefix: bytes, under: Difference, version: object = None, keys: list[bytes] | None = None
+        self,
+        rows: Rows,
+        prefix: bytes,
+        under: Difference,
+        version: object = None,
+        keys: list[bytes] | None = None,
+        memo: dict[bytes, bytes | None] | None = None,
     ) -> None:
         self._rows = rows
         self._prefix = prefix
         self._under = under
         self.version: Final = version
-        self._keys = keys
+        self._keys, self._memo = keys, memo
         self._read: dict[bytes, bytes | None] = {}
         """What the rows were asked for, so that nothing is asked twice."""
         self.writes: Final[dict[bytes, bytes | None]] = {}
@@ -203,8 +214,13 @@ class Overlay:
         return flat
 
     def _fetch(self, key: bytes) -> bytes | None:
+        memo = self._memo
+        if memo is not None and key in memo:
+            return memo[key]
         value = self._rows.get(self._prefix + key) if len(key) <= KEY_BYTES_MAX else None
         self._read[key] = value
+        if memo is not None and len(memo) < _MEMO_ROWS and len(key) + len(value or b"") <= _MEMO_ROW_BYTES:
+            memo[key] = value
         return value
 
     def _patches(self, start: bytes, stop: bytes | None) -> list[tuple[bytes, bytes | None]]:

@@ -240,7 +240,11 @@ class VersionStore:
             known.used = True  # here only: no request is served without opening its objects
         head = known.head
         if lt == head.lt and head.parent is not None:  # the usual case, and not the initial version
-            return Overlay(self._rows if known.stored else NO_ROWS, known.prefix, known.rows, head, known.keys)
+            if not known.stored:
+                return Overlay(NO_ROWS, known.prefix, known.rows, head, known.keys)
+            if known.memo is None and known.dirty:
+                known.memo = {}
+            return Overlay(self._rows, known.prefix, known.rows, head, known.keys, known.memo)
         return self._open(known, lt)
 
     def answer(self, obj: int, lt: LogicalTimestamp) -> bytes | None:
