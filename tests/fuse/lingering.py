@@ -4,10 +4,15 @@ So a test need not hit the 30 ms in which they are unsent.  The mount also takes
 publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
 """
 
+import os
 import sys
 from unittest.mock import patch
 
 from qunfs.cli.main import main
+from qunfs.protocol.model.operation import AGO_MAX_NS
+
+AGO_MAX = "TEST_AGO_MAX_NS"
+"""In the environment, so that a test need not keep a file open for a minute."""
 
 if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
@@ -17,5 +22,6 @@ if __name__ == "__main__":
         patch("qunfs.delegation.tenure.PAUSE_FIRST_S", 0.0),
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
         patch("qunfs.cli.client_process.RECORD_SECONDS", 0.1),
+        patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
     ):
         main()

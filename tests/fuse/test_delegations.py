@@ -12,8 +12,10 @@ from functools import partial
 import pytest
 
 from qunfs.delegation.tenure import UPDATES_BEFORE
+from qunfs.driver.wall_clock import WALL
 from tests.fuse.conftest import as_user, refused
 from tests.fuse.holders import ASKING, fsync, names, running_site, stopped, until
+from tests.fuse.lingering import AGO_MAX
 from tests.fuse.test_many_mounts import at_once
 
 HERE = "queries answered here"
@@ -22,7 +24,7 @@ TIME_NS = 1_000_000_000_123_456_789
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=6) as made:
+    with running_site(clients=8) as made:
         yield made
 
 
@@ -304,3 +306,21 @@ def test_all_mounts_see_the_same_growing_times(holder, other):
         seen = other.view(path).stat()
         assert (seen.st_mtime_ns, seen.st_ctime_ns) == (written, ctimes[-1])
     assert ctimes == sorted(set(ctimes))
+
+
+def test_a_write_that_is_reported_late_keeps_its_mtime_and_not_its_ctime(site, default, other, monkeypatch):
+    monkeypatch.setenv(AGO_MAX, "1")
+    for mount, is_late in ((site.mount("nodeleg", lingers=True), True), (other, False)):
+        with (mount.path / mount.client / "late").open("wb", buffering=0) as file:
+            file.write(b"text")
+            written = os.fstat(file.fileno()).st_mtime_ns
+            until(lambda written=written: WALL.now() > written + 20_000_000)
+        seen = default.view(mount.path / mount.client / "late").stat()
+        assert (seen.st_mtime_ns, seen.st_ctime_ns > written) == (written, is_late)
+
+
+def test_only_nocto_believes_that_a_name_is_still_missing(site, default, other):
+    believer, path = site.mount("nocto,attr_timeout=3600,entry_timeout=3600"), other.path / other.client / "new"
+    assert [mount.view(path).exists() for mount in (default, believer)] == [False, False]
+    path.touch()
+    assert [mount.view(path).exists() for mount in (default, believer)] == [True, False]
