@@ -152,7 +152,7 @@ class FileIO:
 
     async def know(self, file: OpenFile, credentials: Credentials) -> None:
         """Have attributes of a file, not older than the attribute time-out."""
-        cached = self._files.cache.fresh(file.object)
+        cached = self._files.cached(file.object)
         if cached is not None:
             self._files.learn(*cached)
         else:
@@ -164,7 +164,7 @@ class FileIO:
         Cached ones will do, if allowed, when the contents are here: elsewhere they change without a word to this mount.
         """
         believe = looked_up or not self._revalidate
-        cached = self._files.cache.fresh(file.object) if believe else None
+        cached = self._files.cached(file.object) if believe else None
         if cached is not None and cached[0].store == self._contents.identity:
             self._files.learn(*cached)
         else:
@@ -360,6 +360,13 @@ class FileIO:
         if file.fd is not None and not file.removed:
             await trio.to_thread.run_sync(os.fsync, file.fd)
         await self.flush(file)
+
+    async def sync(self, file: OpenFile) -> None:
+        """The same for writers who take the lock: then no size is told that the disk does not have yet."""
+        async with file.lock:
+            if file.fd is not None and not file.removed:
+                await trio.to_thread.run_sync(os.fsync, file.fd)
+            await self._report(file)
 
     async def flush(self, file: OpenFile) -> None:
         """Tell the attribute object what changed, if anything did."""

@@ -230,6 +230,12 @@ class Files:
             self.names.saw(attributes, asked)
         self.cache.learn(attributes, asked)
 
+    def cached(self, obj: int) -> tuple[fattr3, float] | None:
+        """Fresh attributes that may be passed to :meth:`learn` again: none that come from a refused update."""
+        if self._refused != self.gathering.refused:
+            self._forget_refused()
+        return self.cache.fresh(obj)
+
     def _forget_refused(self) -> None:
         """A refused update takes ctimes back, so what it has left here would pass for newer than the truth."""
         self._refused = self.gathering.refused

@@ -1,0 +1,28 @@
+"""Attributes from a gathered update that the replicas refuse must not come back from the cache."""
+
+from contextlib import closing
+from types import SimpleNamespace
+
+from fuse_client.attributes import AttributeCache
+from fuse_client.contents import ContentStore
+from fuse_client.file_io import FileIO
+from fuse_client.files import Files
+from fuse_client.name_cache import NameCache
+from qunfs.objects import REGISTRY
+from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from tests.nfs.conftest import ROOT_USER, house_on
+from tests.support.local_qu import START_NS, LocalQu
+
+
+async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
+    house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
+    true = await house.stat(await house.make(ROOT, b"file"))
+    cache, gathering = AttributeCache(3600), SimpleNamespace(refused=0, spared=())
+    with closing(ContentStore(tmp_path)) as contents:
+        files = Files(contents, cache, NameCache(lifetime_s=3600, now=cache.now), gathering=gathering)
+        files.learn(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())
+        gathering.refused, gathering.spared = 1, {true.fileid}
+        with files.using(true.fileid) as file:
+            await FileIO(house.service, contents, files, lambda _: None).know(file, ROOT_USER)
+            assert file.known == true
