@@ -1,6 +1,7 @@
 """Every test here runs twice with the same assertions: in a plain directory of the machine, and on a mount.
 
 The mount is what users have: six replicas as processes, a client of theirs, the default options.
+With QUNFS_POSIX_NFS=DIRECTORY they run once instead, there, and expect what NFS does.
 """
 
 import os
@@ -18,9 +19,11 @@ from typing import Final
 import pytest
 
 from tests.posix.differences import DIFFERENCES
+from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
 HERE: Final = Path(__file__).parent
-PLAIN, MOUNT = "plain", "mount"
+PLAIN, MOUNT, NFS = "plain", "mount", "nfs"
+NFS_DIRECTORY: Final = os.environ.get("QUNFS_POSIX_NFS")
 START_S: Final = 120
 
 _numbers: Final = count()
@@ -46,9 +49,12 @@ def base() -> Iterator[Path]:
         shutil.rmtree(made)
 
 
-@pytest.fixture(scope="session", params=[PLAIN, MOUNT])
+@pytest.fixture(scope="session", params=[NFS] if NFS_DIRECTORY else [PLAIN, MOUNT])
 def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
     """Where the tests work; the mount has to end well and to have logged nothing bad."""
+    if request.param == NFS:
+        yield Path(NFS_DIRECTORY)
+        return
     number = next(_numbers)
     where = base / f"{request.param}{number}"
     where.mkdir()
@@ -85,19 +91,23 @@ def here(place: Path) -> Iterator[Path]:
         os.umask(mask)
 
 
-def _on_the_mount(item: pytest.Item) -> bool:
-    return isinstance(item, pytest.Function) and item.callspec.params["place"] == MOUNT
-
-
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """On the mount, what is listed as different must be different."""
-    listed = {test: difference for difference in DIFFERENCES for test in difference.tests}
+    """What is listed as different must be different."""
+    listed = {
+        (where, *test): difference
+        for where, differences in ((MOUNT, DIFFERENCES), (NFS, NFS_DIFFERENCES + NFS_UNCERTAIN))
+        for difference in differences
+        for test in difference.tests
+    }
     for item in items:
-        if isinstance(item, pytest.Function) and item.path.parent == HERE and _on_the_mount(item):
-            difference = listed.get((item.path.stem.removeprefix("test_"), item.originalname.removeprefix("test_")))
+        if isinstance(item, pytest.Function) and item.path.parent == HERE:
+            where, file = item.callspec.params["place"], item.path.stem.removeprefix("test_")
+            test, case = item.originalname.removeprefix("test_"), item.callspec.id.removeprefix(f"{where}-")
+            difference = listed.get((where, file, test)) or listed.get((where, file, f"{test}[{case}]"))
             if difference is not None:
-                reason = f"{difference.here} {difference.reason}"
-                item.add_marker(pytest.mark.xfail(strict=True, raises=(AssertionError, OSError), reason=reason))
+                not_refused = (pytest.fail.Exception,) if where == NFS else ()
+                raises, reason = (AssertionError, OSError, *not_refused), f"{difference.here} {difference.reason}"
+                item.add_marker(pytest.mark.xfail(strict=difference not in NFS_UNCERTAIN, raises=raises, reason=reason))
 
 
 @pytest.fixture

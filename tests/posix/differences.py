@@ -11,7 +11,7 @@ class Difference(NamedTuple):
     """What a mount does instead."""
     reason: str
     tests: tuple[tuple[str, str], ...]
-    """(file, test), both without the leading "test_"."""
+    """(file, test), both without the leading "test_"; "test[case]" names one case of a test."""
 
 
 DIFFERENCES: Final = (

@@ -1,12 +1,14 @@
-"""The list of differences names tests that exist."""
+"""The lists of differences name tests that exist."""
 
 import importlib
 
 from tests.posix.differences import DIFFERENCES
+from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
 
 def test_what_is_listed_exists():
-    for difference in DIFFERENCES:
+    for difference in DIFFERENCES + NFS_DIFFERENCES + NFS_UNCERTAIN:
         assert difference.tests, difference.here
         for file, test in difference.tests:
-            assert hasattr(importlib.import_module(f"tests.posix.test_{file}"), f"test_{test}"), (file, test)
+            module = importlib.import_module(f"tests.posix.test_{file}")
+            assert hasattr(module, f"test_{test.partition('[')[0]}"), (file, test)

@@ -33,8 +33,8 @@ def moves_nothing(*targets: str | int) -> Iterator[None]:
 def settle(*paths: str) -> None:
     """Bring the access times of paths ahead of their other times, so that by relatime no read moves them."""
     for path in paths:
-        now = time.time_ns()
-        os.utime(path, ns=(now + 1_000_000_000, now), follow_symlinks=False)
+        now = os.lstat(path).st_ctime_ns  # an NFS server has a clock of its own
+        os.utime(path, ns=(now + 3600 * 1_000_000_000, now), follow_symlinks=False)
 
 
 def _times(target: str | int) -> dict[str, int]:
