@@ -12,6 +12,8 @@ from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
 OPTIONS = "nolock,actimeo=3600"
 """The client keeps what replies have told it, so a wrong one shows; and nothing depends on the machine's speed."""
+CHOSEN = os.environ.get("QUNFS_TEST_POSIX", "--ignore=test_xattr.py --ignore=test_renameat2.py")
+"""Arguments for pytest in the guest; "." is all.  The calls of those two files never reach a server."""
 
 
 def test_only_what_is_listed_differs(tmp_path: Path) -> None:
@@ -24,7 +26,7 @@ def test_only_what_is_listed_differs(tmp_path: Path) -> None:
         Relay(guest.listen(), site.port) as relay,
     ):
         guest.mount(relay.port, options=OPTIONS)
-        said = guest.run(f"{command} {os.environ.get('QUNFS_TEST_POSIX', '')}", 4 * PATIENCE_S)
+        said = guest.run(f"{command} {CHOSEN}", 4 * PATIENCE_S)
     print(said)
     assert re.search(r"^\d+ passed", said, re.MULTILINE)
     assert "skipped" not in said
