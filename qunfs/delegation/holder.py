@@ -14,6 +14,7 @@ from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.copies import split_report
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
+from qunfs.objects.receipts import ONCE
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
@@ -202,7 +203,9 @@ class Holder(Client):
     def _query_copy(self, call: Call) -> Execution | None:
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)
-        if method is None or len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
+        if method is None or _needs_receipts(call):
+            return None
+        if len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
             return None
         operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials)
         run = run_query(method, operation, copies.views(ids))
@@ -218,7 +221,7 @@ class Holder(Client):
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns)
-        if method is None or len(member.wire) > BYTES_MAX:
+        if method is None or _needs_receipts(call) or len(member.wire) > BYTES_MAX:
             return None
         views = copies.views(member.objects)
         run = run_method(method, member, views)
@@ -401,6 +404,11 @@ class Holder(Client):
             else:
                 self._sent[request.ticket] = request
                 self.completions.append(Completion(request.ticket, None, obstacle))
+
+
+def _needs_receipts(call: Call) -> bool:
+    """Copies have none."""
+    return call.method.startswith(ONCE)
 
 
 def _without_followed(completion: Completion) -> Completion:

@@ -146,7 +146,7 @@ class Procedures:
         return service
 
     async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
-        """A refusal by a query, unless its reason is that the procedure has taken effect already."""
+        """A refusal that came before the method could run, unless the procedure has taken effect already."""
         if self._receipt is None or not is_valid(directory):
             return refusal
         (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
@@ -219,7 +219,7 @@ class Procedures:
         try:
             return parse_answer(await self._core.update(call))
         except NoRoom:
-            return Reply(nfsstat3.NFS3ERR_NOSPC)
+            return await self._unless_done(cred, home, Reply(nfsstat3.NFS3ERR_NOSPC))
 
 
 def query_call(cred: Credentials, method: str, obj: int, argument: object = None, *, large: bool = False) -> Call:

@@ -12,7 +12,7 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.state import ATTRIBUTES_ROW, Attributes, unpack_attributes
+from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Context, Credentials, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
@@ -79,9 +79,15 @@ class Node:
             for key, _ in list(self.view.scan(_FIRST_ROW)):
                 self.view.delete(key)
             self.view.delete(MARK_KEY)
+            if self.attributes.is_directory:
+                self._drop_receipts()
         elif row != self.row:
             self.view.put(ATTRIBUTES_ROW, row)
         return row
+
+    def _drop_receipts(self) -> None:
+        for key, _ in list(self.view.scan(RECEIPTS_ROW, AFTER_RECEIPT_ROWS)):
+            self.view.delete(key)
 
 
 class Invocation:

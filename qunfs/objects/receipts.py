@@ -10,7 +10,7 @@ from typing import Final
 
 import qunfs.objects.naming
 import qunfs.objects.rename  # noqa: F401 - the methods of both have to be registered first
-from qunfs.objects.argument_types import fields, shape_of
+from qunfs.objects.argument_types import fields, one_of, shape_of
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import RECEIPT_ORDER_ROWS, RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
@@ -37,6 +37,7 @@ METHODS: Final = {
 _DROPPED_MAX: Final = 4
 """Old receipts that go with each new one."""
 _TAGGED: Final = fields(bytes, tuple)
+_ID: Final = one_of(int)
 _TAG_AND_TIME: Final = fields(bytes, int)
 _WORD: Final = struct.Struct(">Q")
 _WORD_BYTES: Final = 8
@@ -98,6 +99,8 @@ def _register(name: str, place: int) -> None:
         if shape_of(context.argument) not in _TAGGED:
             raise TypeError("not a call of this method")
         tag, argument = context.argument
+        if shape_of(argument[place]) not in _ID:  # a receipt is found before METHOD checks anything
+            raise TypeError("not a directory's id")
         view, key, now = views[argument[place]], _key(context, tag), context.client_time
         first = _answer(view, key, now)
         if first is not None:

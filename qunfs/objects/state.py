@@ -6,13 +6,13 @@
 ``e`` name                of a directory: the entry of that name
 ``k`` cookie              of a directory: the name of the entry with that cookie, so that READDIR goes on in order
 ``l``                     of a symlink: its target
-``p``                     of a directory: the numbers of its oldest receipt and of the next
-``q`` number              of a directory: time and key of a receipt
-``r`` user tag            of a directory: a receipt, which is time and answer of an NFS call
 ``v``                     of a file made by an exclusive CREATE: the verifier, until the first SETATTR
 ``x`` name                an extended attribute
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
+NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
+NUL ``oq`` number         of a directory: time and key of a receipt
+NUL ``or`` user tag       of a directory: a receipt, which is time and answer of an NFS call
 ========================  ====================================================================================
 
 Every row is small and a method touches a fixed number of them, however large the directory.
@@ -28,13 +28,16 @@ DIRECTORY_ROW: Final = b"d"
 ENTRY_ROWS: Final = b"e"
 COOKIE_ROWS: Final = b"k"
 TARGET_ROW: Final = b"l"
-RECEIPTS_ROW: Final = b"p"
-RECEIPT_ORDER_ROWS: Final = b"q"
-RECEIPT_ROWS: Final = b"r"
 VERIFIER_ROW: Final = b"v"
 XATTR_ROWS: Final = b"x"
 DUMP_ROW: Final = b"m"
 GENERATION_ROW: Final = b"g"
+
+RECEIPTS_ROW: Final = b"\x00op"
+"""Receipts lie among the protocol's keys, which holders of delegations are not sent."""
+RECEIPT_ORDER_ROWS: Final = b"\x00oq"
+RECEIPT_ROWS: Final = b"\x00or"
+AFTER_RECEIPT_ROWS: Final = b"\x00os"
 
 DIRECTORY_BYTES: Final = 4096
 """The size that a directory shows."""

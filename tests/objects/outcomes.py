@@ -7,12 +7,13 @@ Whichever code the process runs, compiled or not, it must print the same.
 import random
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from hashlib import blake2b
 from typing import Any
 
 import msgpack
 
-from qunfs.objects import REGISTRY
+from qunfs.objects import REGISTRY, receipts
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.state import unpack_attributes, unpack_header
@@ -270,6 +271,14 @@ def _xattr(_tree: Tree) -> bytes:
     return _mostly(XATTRS, NO_XATTRS)
 
 
+def _tag() -> bytes:
+    return _mostly([bytes([number]) * 16 for number in range(4)], [b"", bytes(17)])
+
+
+def _tagged(method: str, tree: Tree) -> tuple[bytes, Any]:
+    return _tag(), ARGUMENTS[method](tree)
+
+
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.access": lambda _: rng.randrange(-1, 128),
     "attr.getattr": _nothing,
@@ -310,6 +319,8 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lease.take": _nothing,
     "load.begin": _begin,
     "load.put": _pieces,
+    "once.find": lambda _: (_tag(), _mostly([START_NS], VALUES)),
+    **{f"once.{method}": partial(_tagged, method) for method in receipts.METHODS},
     "topo.fetch": _nothing,
 }
 """Arguments of the right shape, by method."""
@@ -322,6 +333,8 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {COUNTER if kind == "counter" else TOPOLOGY}
     if kind == "lease":
         return {_there(tree) if name == "take" else object_of(_lease(0))}
+    if kind == "once":
+        return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
     if kind == "load":
         return {ROOT} if name == "begin" else {piece[0] for piece in argument[0]}
     if kind == "fsck":

@@ -113,6 +113,8 @@ def nearly_right(draw):
         objects.add(ROOT)
     if method == "dir.rename" and argument[7] is not None:
         objects.add(TOPOLOGY)
+    if draw(st.booleans()):
+        method, argument = f"once.{method}", [bytes(16), argument]
     return method, argument, objects or {ROOT}
 
 
@@ -147,7 +149,7 @@ def test_whatever_an_owner_says_the_tree_stays_whole(state, call):
     for obj, difference in changes.items():
         for key, value in difference.items():
             trial.put(obj, key, value)
-    if method != "dir.rename":  # who may move directories can lie about ancestors: a cycle, which reads survive
+    if not method.endswith("dir.rename"):  # who moves directories can lie about ancestors: a cycle, which reads survive
         check_tree(trial)
 
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers
-from qunfs.protocol.model.operation import TYPE_KEY, Operation
+from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import Overlay
 
@@ -44,8 +44,14 @@ def with_report(answer: bytes, lease: bytes, views: dict[int, Overlay], earlier:
             if MARK_KEY in rows:
                 rows = {MARK_KEY: lease, TYPE_KEY: view.get(TYPE_KEY)}
                 rows.update(view.scan(_FIRST_ROW))
+            else:
+                rows = _without_reserved(rows)
             changes.append((obj, list(rows.items())))
     return REPORT + pack((answer, changes))
+
+
+def _without_reserved(rows: Writes) -> Writes:
+    return {key: value for key, value in rows.items() if not key.startswith(RESERVED_PREFIX)}
 
 
 def _written(view: Overlay, before: Writes | None) -> Writes:
