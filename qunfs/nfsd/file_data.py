@@ -1,12 +1,12 @@
 """Contents for a protocol without open and close, from the same code as a mount's.
 
 A file is open for the length of a call.  After an UNSTABLE write it stays open until COMMIT, or for a moment.  If such
-writes may have been lost, the verifier changes, and clients send them again.
+writes may have been lost, the verifier changes, and clients send them again.  The replicas hear of writes only when
+those are on the disk: contents that a power cut leaves shorter than their size says could not be written again.
 """
 
 import contextlib
 import os
-import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Final
@@ -15,7 +15,7 @@ import trio
 
 from fuse_client.attributes import AttributeCache
 from fuse_client.contents import ContentStore
-from fuse_client.errors import StatusError, check
+from fuse_client.errors import GONE, StatusError, check
 from fuse_client.file_io import FileIO
 from fuse_client.files import Files, Handle, OpenFile, may_write
 from fuse_client.gathering import Gathering
@@ -45,7 +45,7 @@ class FileData:
         self._files = Files(contents, self._cache, NameCache(lifetime_s=0.0, now=self._cache.now), gathering=gathering)
         self._io = FileIO(service, contents, self._files, self._files.longer.discard)
         self._unstable: dict[OpenFile, float] = {}
-        """With the time of the last write."""
+        """With the time of the first such write."""
         self.statvfs: Final = contents.statvfs
         self.verifier = os.urandom(VERIFIER_BYTES)
 
@@ -80,55 +80,66 @@ class FileData:
                 if data:
                     self._keep_open(file)
                     self._io.write(handle, offset, data)
-                written = self._now(file)
+                written, verifier = self._now(file), self.verifier
             if stable:
-                await self._make_stable(handle)
+                await self._make_stable(file)
+                if verifier != self.verifier:  # a disk tells only one of those who sync that it has lost something
+                    raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
             return stable, _wcc(before, written, self._now(file))
 
     async def commit(self, who: Credentials, obj: int) -> wcc_data:
         """Make all writes stable.  That needs no permission: they had it."""
         async with self._opened(who, obj, os.O_RDONLY, _require_regular) as handle:
             before = self._now(handle.file)
-            await self._make_stable(handle)
+            await self._make_stable(handle.file)
             return _wcc(before, before, self._now(handle.file))
 
     async def setattr(self, who: Credentials, obj: int, new: sattr3, guard: int | None = None) -> wcc_data:
         """SETATTR of any object.  Earlier writes are reported first, or they would overwrite its times later."""
         with self._files.using(obj) as file:
-            await self._io.flush(file)
+            if file.dirty:
+                await self._make_stable(file)
             if new.size is None:
                 result = await self._service.setattr(who, obj, new, guard)
                 check(result.status)
                 wcc = result.obj_wcc
+                self._files.learn(wcc.after, self._cache.now())  # or a WRITE under way would show the old mode as newer
             else:
-                await self._io.know(file, who)
-                _require_writable(who, file.known)
-                if new.size > FILE_BYTES_MAX:
-                    raise StatusError(nfsstat3.NFS3ERR_FBIG)
-                await self._io.resize(file, new, who, guard=guard)
-                _require_present(file)
+                await self._resize(who, file, new, guard)
                 wcc = wcc_data(None, file.known)
             if new.atime is not None:
                 self._files.forget_atime(obj)
             return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
 
+    async def _resize(self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None) -> None:
+        await self._io.know(file, who)
+        _require_writable(who, file.known)
+        if (new.size or 0) > FILE_BYTES_MAX:
+            raise StatusError(nfsstat3.NFS3ERR_FBIG)
+        before = file.size, file.changes
+        await self._io.resize(file, new, who, guard=guard)
+        _require_present(file)
+        if before != (file.size, file.changes):
+            await self._make_stable(file)
+
     async def report_idle(self) -> None:
-        """Until cancelled: tell the replicas of files that are no longer being written."""
+        """Until cancelled: tell the replicas of writes that no COMMIT follows."""
         while True:
             await trio.sleep(REPORT_AFTER_S / 2)
-            for file, written in list(self._unstable.items()):
-                if written + REPORT_AFTER_S < time.monotonic():
-                    try:
-                        await self._io.flush(file)
-                    except EXPECTED as error:
-                        status_of(error)
-                        self._give_up(file)
-                    if not file.dirty or file.removed:
-                        self._let_go(file)
+            await self._report_until(trio.current_time() - REPORT_AFTER_S)
 
     async def close(self) -> None:
         """Report all writes, as far as the replicas answer."""
-        await self._io.close()
+        await self._report_until(trio.current_time())
+
+    async def _report_until(self, moment: float) -> None:
+        for file in list(self._unstable):
+            if file in self._unstable and self._unstable[file] <= moment:  # a call may have closed it meanwhile
+                try:
+                    with self._files.using(file.object):
+                        await self._make_stable(file)
+                except EXPECTED as error:
+                    status_of(error)  # for the log
 
     @contextlib.asynccontextmanager
     async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
@@ -142,20 +153,21 @@ class FileData:
     def _now(self, file: OpenFile) -> fattr3:
         return self._files.seen_here(file.known)
 
-    async def _make_stable(self, handle: Handle) -> None:
+    async def _make_stable(self, file: OpenFile) -> None:
         try:
-            await self._io.fsync(handle)
-        except EXPECTED:
-            self._give_up(handle.file)
-            raise
-        if not handle.file.dirty:
-            self._let_go(handle.file)
-        _require_present(handle.file)
+            await self._io.sync(file)
+        except EXPECTED as error:
+            if not (isinstance(error, StatusError) and error.status in GONE):
+                self._give_up(file)
+                raise
+            self._files.removed_elsewhere(file)
+        self._let_go(file)
+        _require_present(file)
 
     def _keep_open(self, file: OpenFile) -> None:
         if file not in self._unstable:
             self._files.pin(file.object)
-        self._unstable[file] = time.monotonic()
+            self._unstable[file] = trio.current_time()
 
     def _let_go(self, file: OpenFile) -> None:
         if self._unstable.pop(file, None) is not None:
