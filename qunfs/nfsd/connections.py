@@ -1,12 +1,13 @@
 """TCP connections: many calls at once on each, in bounded memory, and no client in the way of another."""
 
 import contextlib
+import errno
 import ipaddress
 import logging
 import select
 import socket
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -44,6 +45,8 @@ class _Connection:
     def __init__(self, sock: socket.socket, peer: Peer, calls: int) -> None:
         self.socket, self.peer = sock, peer
         self.decoder = RecordDecoder()
+        self.records: deque[bytes] = deque()
+        """Calls about to begin.  trio starts tasks in any order, and an UNLOCK must not overtake its LOCK."""
         self.slots = trio.Semaphore(calls)
         self.sending = trio.StrictFIFOLock()
         self.scope = trio.CancelScope()
@@ -87,6 +90,8 @@ class Connections:
                     continue
                 except OSError as error:
                     log.warning("no connection can be taken: %s; raise the limit (ulimit -n)", error.strerror)
+                    if error.errno == errno.EMFILE and self._open:
+                        self._drop_idlest()
                     await trio.sleep(_ACCEPT_AGAIN_S)
                     continue
                 nursery.start_soon(self._serve_one, sock, Peer(address_of(host), port), nursery)
@@ -99,7 +104,7 @@ class Connections:
         connection = _Connection(sock, peer, self._bounds.calls_of_connection)
         self._open.add(connection)
         if len(self._open) > self._bounds.connections:
-            self._drop(min(self._of_heaviest(lambda _: 1), key=lambda one: one.used), "too many connections")
+            self._drop_idlest()
         try:
             with connection.scope, contextlib.suppress(OSError):
                 sock.setblocking(False)
@@ -121,25 +126,26 @@ class Connections:
             decoder.feed(data)
             counted += len(data)
             self._count(connection, len(data))
+            del data  # or every idle connection would hold its last bytes, uncounted
             while (record := decoder.take_untrusted()) is not None:
                 await _acquire(connection.slots)
                 await _acquire(self._running)
                 connection.calls += 1
-                calls.start_soon(self._answer, connection, record)
+                connection.records.append(record)
+                calls.start_soon(self._answer, connection)
             self._count(connection, decoder.held - counted)
             counted = decoder.held
         for _ in range(self._bounds.calls_of_connection):  # a client that has only stopped sending gets its replies
             await _acquire(connection.slots)
 
-    async def _answer(self, connection: _Connection, record: bytes) -> None:
+    async def _answer(self, connection: _Connection) -> None:
         try:
-            reply = marked(await self._dispatcher.answer_untrusted(record, connection.peer))
+            reply = marked(await self._dispatcher.answer_untrusted(connection.records.popleft(), connection.peer))
         except Garbage as error:
             self._drop(connection, str(error))
             return
         finally:
             self._running.release()
-        del record  # no bound counts it any more
         self._count(connection, len(reply))
         await _acquire(connection.sending)
         try:
@@ -168,6 +174,9 @@ class Connections:
     def _of_heaviest(self, weight: Callable[[_Connection], int]) -> list[_Connection]:
         address, _ = self._by_address(weight).most_common(1)[0]
         return [connection for connection in self._open if connection.peer.address == address]
+
+    def _drop_idlest(self) -> None:
+        self._drop(min(self._of_heaviest(lambda _: 1), key=lambda one: one.used), "too many connections")
 
     def _drop(self, connection: _Connection, why: str = "") -> None:
         if connection in self._open:

@@ -5,9 +5,8 @@ import difflib
 import ipaddress
 import os
 import re
-import shlex
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +23,9 @@ PATH_BYTES_MAX: Final = 1024
 FILE_BYTES_MAX: Final = 256 * 1024
 
 _NAMED: Final = {"*": ("0.0.0.0/0", "::/0"), "localhost": ("127.0.0.0/8", "::1")}
+_BEFORE_COMMENT: Final = re.compile(r'(?:"[^"]*"?|[^"#])*')
+_WORD: Final = re.compile(r'(?:"[^"]*"|[^"\s])+')
+_OCTAL: Final = re.compile(rb"\\([0-3][0-7]{2})")
 _CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _IDS: Final = ("anonuid", "anongid")
@@ -73,9 +75,13 @@ class Exports:
 
     def above(self, path: bytes, address: Address) -> Export | None:
         """The innermost export to an address that a path lies in."""
-        names = names_in(path)
-        found = (self.find(joined(names[:depth]), address) for depth in range(len(names), -1, -1))
-        return next(filter(None, found), None)
+        within = joined(names_in(path)) + b"/"
+        outer = sorted([one for one in self.by_path if within.startswith(one.rstrip(b"/") + b"/")], reverse=True)
+        return next(filter(None, [self.find(one, address) for one in outer]), None)
+
+    def read_only(self) -> "Exports":
+        """For a server that the replicas let change nothing: they would hear of a WRITE only when it is done."""
+        return Exports(replace(export, writable=False) for same in self.by_path.values() for export in same)
 
     def admits(self, address: Address) -> bool:
         """Whether anything is exported to an address."""
@@ -108,8 +114,8 @@ def read_file(path: Path) -> list[Export]:
     exports: list[Export] = []
     begun = ""
     for number, raw in enumerate([*data.removeprefix(codecs.BOM_UTF8).splitlines(), b""], 1):
-        line = os.fsdecode(raw).strip()
-        if line.endswith("\\") and not line.startswith("#"):
+        line = _without_comment(os.fsdecode(raw))
+        if line.endswith("\\"):
             begun += line[:-1] + " "
         else:
             exports += parse_line(begun + line, f"{path}, line {number}")
@@ -122,14 +128,24 @@ def read_file(path: Path) -> list[Export]:
 def parse_line(line: str, where: str = "--export") -> list[Export]:
     """``PATH CLIENT(OPTION,...) ...``.  Raises LocalError, which begins with ``where``."""
     try:
-        words = shlex.split(line, comments=True)
+        words = _words(_without_comment(line))
         return list(_exports_of(*words)) if words else []
     except ValueError as error:
         raise LocalError(f"{where}: {error}") from error
 
 
+def _without_comment(line: str) -> str:
+    return next(_BEFORE_COMMENT.finditer(line))[0].strip()
+
+
+def _words(line: str) -> list[str]:
+    if line.count('"') % 2:
+        raise ValueError('a quotation does not end: add a "')
+    return [word.replace('"', "") for word in _WORD.findall(line)]
+
+
 def _exports_of(text: str, *clients: str) -> Iterator[Export]:
-    names = names_in(os.fsencode(text))
+    names = names_in(_OCTAL.sub(lambda digits: bytes([int(digits[1], 8)]), os.fsencode(text)))
     if not text.startswith("/") or b".." in names or len(joined(names)) > PATH_BYTES_MAX:
         raise ValueError(f"{text[:80]!r}: a path begins with /, has no .. and is at most {PATH_BYTES_MAX} bytes long")
     if not clients:
