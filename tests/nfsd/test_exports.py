@@ -1,0 +1,81 @@
+"""Files of exports as people save them, and the key of the handles."""
+
+from ipaddress import ip_address
+
+import pytest
+
+from qunfs.nfsd.exports import parse_line, read_file
+from qunfs.nfsd.handles import load_key
+from qunfs.protocol.model.errors import LocalError
+from tests.nfsd.in_process import exports_of
+
+TEXT = """\
+# Bob's "exports
+/büro\t192.0.2.0/255.255.255.0(RW,sync,no_subtree_check) \\
+    ::1(ro)   # mounted as Z:\\
+/public/ *
+
+  /last localhost(rw)"""
+MEANT = ["/büro 192.0.2.0/24(rw) ::1", "/public *(ro,root_squash,secure,anonuid=65534)", "/last localhost(rw)"]
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_any_editor_will_do(tmp_path, encoding, newline):
+    (tmp_path / "exports").write_text(TEXT, encoding, newline=newline)
+    assert read_file(tmp_path / "exports") == [export for line in MEANT for export in parse_line(line)]
+
+
+@pytest.mark.parametrize(
+    ("written", "path"), [('"/a b#c"', b"/a b#c"), (r"/a\040b", b"/a b"), ("/bob's", b"/bob's"), ("//a/./b/", b"/a/b")]
+)
+def test_paths(written, path):
+    assert [export.path for export in parse_line(f"{written} ::1")] == [path]
+
+
+@pytest.mark.parametrize(
+    ("data", "told"),
+    [
+        (b"# none\n", "exports nothing"),
+        (b"\n/a\n", "line 2: .*exported to nobody"),
+        (b"/a 192.0.2.1 (rw)", "without blanks"),
+        (b"/a *(rw, insecure)", "without blanks"),
+        (b"/a laptop(rw)", "names are not resolved"),
+        (b"/a *(no_rootsquash)", "did you mean no_root_squash"),
+        (b"/a *(sec=krb5)", "unknown option"),
+        (b"/a *(anonuid=4294967295)", "give a number"),
+        (b"a *", "begins with /"),
+        (b"/a/\\056. *", r"has no \.\."),
+        (b'"/a *', "quotation"),
+        ("/ *".encode("utf-32"), "save it as UTF-8"),
+        pytest.param(b"#" * 300_000, "larger than", id="large"),
+    ],
+)
+def test_mistakes_are_named(tmp_path, data, told):
+    (tmp_path / "exports").write_bytes(data)
+    with pytest.raises(LocalError, match=told):
+        read_file(tmp_path / "exports")
+
+
+def test_a_file_that_cannot_be_read(tmp_path):
+    for path in (tmp_path, tmp_path / "none"):
+        with pytest.raises(LocalError, match="--exports names a file"):
+            read_file(path)
+
+
+def test_the_innermost_path_and_the_smallest_network_count():
+    exports = exports_of("/ *(anonuid=1) 192.0.2.0/24(anonuid=2) *(anonuid=9)", "/a 192.0.2.7(anonuid=3)")
+    cases = [(b"/a", "2001:db8::1"), (b"/a", "192.0.2.8"), (b"/ab", "192.0.2.7"), (b"/a/b", "192.0.2.7")]
+    assert [exports.above(path, ip_address(address)).anonuid for path, address in cases] == [1, 2, 2, 3]
+
+
+def test_the_key_is_made_once_and_can_be_copied_by_hand(tmp_path):
+    key = load_key(tmp_path)
+    (path,) = tmp_path.iterdir()
+    assert (path.name, path.stat().st_mode & 0o077) == ("nfs.key", 0)
+    path.write_text(f" {key.hex().upper()}\r\n", "utf-8-sig")
+    assert load_key(tmp_path) == key
+    for spoilt in (b"", b"\xff", key.hex()[2:].encode()):
+        path.write_bytes(spoilt)
+        with pytest.raises(LocalError, match="not a key"):
+            load_key(tmp_path)
