@@ -176,6 +176,8 @@ class FileIO:
         asked = self._files.cache.now()
         result = await self._service.getattr(credentials, file.object)
         if not file.removed:  # by this mount, meanwhile
+            if file.users > 1:  # the contents must stay for a request that the removal has overtaken
+                self._files.check(result.status, file.object)
             self._files.check_itself(result.status, file.object)
             cached = self._files.cache.fresh(file.object)
             self._files.learn(result.obj_attributes, asked)

@@ -185,7 +185,7 @@ async def test_unread_replies_are_bounded(site, top, caplog):
 
 async def test_incomplete_calls_cost_the_address_with_the_most(site, caplog):
     nfs = site.start(bounds=Bounds(buffered_bytes=10_000))
-    message = record(nfs.message("null") + bytes(5000))
+    message = record(nfs.message("null") + bytes(4500))
     async with listening(nfs) as connect:
         modest = await connect()
         await modest.stream.send_all(message[:4000])

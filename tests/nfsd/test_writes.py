@@ -204,6 +204,21 @@ async def test_a_late_answer_of_the_replicas_takes_nothing_back(nfs, file, name)
     assert (shown.size, shown.mode) == (3, 0o600)
 
 
+async def test_a_read_that_a_removal_overtakes_finds_its_contents(site, nfs, top):
+    core, file = nfs.server.core, await nfs.file(top, data=b"abc")
+
+    async def overtaken(*calls):
+        del core.query
+        answers = await core.query(*calls)
+        ok(await site.start().remove(top, b"f"))
+        assert (await nfs.read(file)).status == "STALE"
+        return answers
+
+    core.query = overtaken
+    assert await nfs.contents(file) == b"abc"
+    assert ((await nfs.read(file)).status, site.disk.files()) == ("STALE", [])
+
+
 @pytest.mark.parametrize("elsewhere", [False, True])
 async def test_contents_go_with_the_last_name(site, nfs, top, file, reporting, autojump_clock, elsewhere):
     remover, written = site.start() if elsewhere else nfs, await nfs.put(file, b"abc")
