@@ -14,6 +14,8 @@ from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.test_lateness import AnyQuorum
 
+pytestmark = pytest.mark.pure
+
 STEP_S = 0.004
 """Between two phases."""
 USUAL_S = 0.001

@@ -7,6 +7,8 @@ from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
 
+pytestmark = pytest.mark.pure
+
 USUAL_S = 0.001
 LATE, SPARE = 2, 5
 
