@@ -181,9 +181,11 @@ def fsync_directory(directory: Path) -> None:
 
 
 @contextlib.contextmanager
-def passed_through(source: Path, mountpoint: Path, timeout_s: float) -> Iterator[int]:
+def passed_through(
+    source: Path, mountpoint: Path, timeout_s: float, module: str = "bench.passthrough"
+) -> Iterator[int]:
     """A plain pyfuse3 mount of a directory for the block; its process."""
-    command = [sys.executable, "-m", "bench.passthrough", str(source), str(mountpoint), "--timeout", str(timeout_s)]
+    command = [sys.executable, "-m", module, str(source), str(mountpoint), "--timeout", str(timeout_s)]
     child = subprocess.Popen(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True, text=True, cwd="/"
     )

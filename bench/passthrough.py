@@ -202,7 +202,7 @@ def _call(function: Any, *arguments: Any) -> Any:
         raise pyfuse3.FUSEError(error.errno or errno.EIO) from None
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None, kind: type[Passthrough] = Passthrough) -> int:
     """Serve until unmounted; the exit code."""
     parser = argparse.ArgumentParser(
         prog="python -m bench.passthrough",
@@ -215,7 +215,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--timeout", type=float, default=1.0, metavar="S", help="how long the kernel may believe things"
     )
     given = parser.parse_args(arguments)
-    pyfuse3.init(Passthrough(str(given.source), given.timeout), str(given.mountpoint), {"fsname=passthrough"})
+    pyfuse3.init(kind(str(given.source), given.timeout), str(given.mountpoint), {"fsname=passthrough"})
     try:
         trio.run(pyfuse3.main)
     finally:

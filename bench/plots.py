@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench import paper
 from bench.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
+from bench.nfs_server.plot import nfs_server
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -315,6 +316,7 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "details": details,
     "contention": contention,
     "nfs": nfs,
+    "nfs-server": nfs_server,
     "postmark": postmark,
     "work": real_work,
     "creates": creates,

@@ -58,8 +58,8 @@ def twister(seed: int) -> Callable[[], int]:
 class _Files:
     """PostMark's table of files, twice as large as the number it begins with."""
 
-    def __init__(self, files: int) -> None:
-        self._draw = twister(SEED)
+    def __init__(self, files: int, seed: int) -> None:
+        self._draw = twister(seed)
         for _ in range(_FILLER):
             self._draw()
         self._entries = 2 * files
@@ -124,9 +124,9 @@ class _Files:
         return [entry for entry, size in enumerate(self._sizes) if size]
 
 
-def actions(files: int, transactions: int) -> Iterator[Action]:
+def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]:
     """Everything that PostMark does, in order."""
-    table = _Files(files)
+    table = _Files(files, seed)
     for _ in range(files):
         made = table.create()
         assert made is not None

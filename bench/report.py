@@ -140,6 +140,7 @@ _COSTS: Final = (
     ("client us/op", at("client_cpu_us_per_op")),
     ("bytes/op", at("wire_bytes_per_op")),
     ("trips/op", at("round_trips_per_op")),
+    ("updates/trip", at("updates_per_round_trip")),
     ("repairs/op", at("repairs_per_op")),
     ("fsyncs/op", at("fsyncs_per_op")),
 )
@@ -148,6 +149,8 @@ _RATIOS: Final = (
     ("of directory", at("share_of_directory")),
     ("of async durability", at("share_of_async")),
     ("of PBFT", at("share_of_pbft")),
+    ("of ganesha", at("share_of_ganesha")),
+    ("of a mount", at("share_of_fuse")),
     ("speedup", at("speedup")),
 )
 _STEP: Final = (

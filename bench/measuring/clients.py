@@ -87,6 +87,10 @@ class Clients:
         """Their process numbers."""
         return [member.process.pid for member in self._members]
 
+    def first(self, count: int) -> "Clients":
+        """Some of them; the others stay idle."""
+        return Clients(self._members[:count])
+
     def begin(self, warm_up_s: float, seconds: float) -> Schedule:
         """Tell all of them to begin, a moment from now."""
         begin = time.monotonic() + LEAD_S
@@ -112,6 +116,15 @@ class Clients:
         """Say something to all of them."""
         for member in self._members:
             member.tell(message)
+
+    def ask(self, message: Mapping[str, Any], seconds_max: float = READY_SECONDS_MAX) -> list[Any]:
+        """Say something to all of them; the result that each gives."""
+        self.tell(message)
+        self._wait(lambda member: member.result is not None, seconds_max, "have not answered")
+        results = [member.result for member in self._members]
+        for member in self._members:
+            member.result = member.report = None
+        return results
 
     def result(self, on_step: Callable[[str], object]) -> Any:
         """What the only one has to say in the end."""

@@ -52,7 +52,14 @@ class Report:
 class Recorder:
     """Latencies of the measured part of a schedule, and what the process used and counted meanwhile."""
 
-    def __init__(self, schedule: Schedule, counters: Counters, progress: Callable[[int], None]) -> None:
+    def __init__(
+        self, schedule: Schedule, counters: Counters, progress: Callable[[int], None], *, counts_first: bool = False
+    ) -> None:
+        """The first operation in the window only starts the counters, unless ``counts_first``.
+
+        That suits costs per operation, but understates the throughput of many slow processes.
+        """
+        self._counts_first = counts_first
         self._from_ns, self.until_ns = int(schedule.measured_from * 1e9), int(schedule.until * 1e9)
         self._counters, self._progress = counters, progress
         self._next_report_ns = int(schedule.begin * 1e9) + REPORT_NS
@@ -74,7 +81,9 @@ class Recorder:
             self.overdue.append(ended_ns - began_ns)
         if self._before is None:
             self._before = self._now()
-        elif ended_ns <= self.until_ns:
+            if not self._counts_first:
+                return
+        if ended_ns <= self.until_ns:
             self.latencies.append(ended_ns - began_ns)
         elif self._after is None:
             self._after = self._now()

@@ -1,0 +1,5 @@
+"""Our NFS server beside nfs-ganesha and beside our FUSE mount (docs/benchmarks-nfs.md).
+
+:mod:`turns` starts each of the :mod:`contestants` and measures it.  A :mod:`client` process runs one of the
+:mod:`workloads`, either :mod:`over_nfs` or :mod:`over_fuse`.
+"""

@@ -1,0 +1,86 @@
+"""``qunfs bench nfs-server``: our NFS server beside nfs-ganesha and beside our FUSE mount."""
+
+from collections.abc import Sequence
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.bench.creates import ONE_AND_MANY
+from qunfs.cli.bench.options import (
+    AttemptsOption,
+    ClientsOption,
+    JsonOption,
+    OneLevelOption,
+    PlaceOption,
+    PlotOption,
+    RepeatOption,
+    SecondsOption,
+    WarmUpOption,
+)
+from qunfs.cli.bench.output import Column, Figures, View, field, sink, throughput
+from qunfs.cli.options import Durability, DurabilityOption
+
+
+def nfs_server(
+    faults: OneLevelOption = 1,
+    clients: ClientsOption = ONE_AND_MANY,
+    files: Annotated[
+        int, typer.Option(min=1, max=50_000, metavar="N", help="Files that PostMark begins with, of all clients.")
+    ] = 500,
+    seconds: SecondsOption = 2.0,
+    warm_up: WarmUpOption = 0.2,
+    repeat: RepeatOption = 1,
+    durability: DurabilityOption = Durability.ASYNC,
+    attempts: AttemptsOption = 3,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Compare the NFS server with nfs-ganesha and a mount.
+
+    Clients in one directory ask for attributes, create files and do PostMark's transactions.  They do so in turns at
+    qunfs nfs, at nfs-ganesha over a plain FUSE passthrough, and on a qunfs mount.  No kernel NFS client is needed.
+    ganesha needs root and the packages nfs-ganesha nfs-ganesha-vfs rpcbind; without them it is left out.
+
+    \b
+    Example:
+      qunfs bench nfs-server --clients 1,16 --repeat 5 --json nfs-server.json --plot plots
+
+    Exit codes: 0 measured and all files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from bench.measuring.document import document
+    from bench.measuring.runs import Timing
+    from bench.nfs_server.contestants import why_not_ganesha
+    from bench.nfs_server.turns import GANESHA, VARIANTS, Comparison
+    from bench.replicas import observed
+    from bench.system import interruptible, temporary_replicas
+
+    timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)
+    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+        if remedy := why_not_ganesha():
+            view.done(f"nfs-ganesha is left out: {remedy}")
+            variants.remove(GANESHA)
+        with temporary_replicas(faults, durability.value, place, view.step) as system, observed(system) as servers:
+            records = Comparison(system, servers, timing, files, view.step, view.progress).in_turns(variants, clients)
+        out.finish(document("nfs-server", records), _columns(variants), view, plot_to, _side_by_side(records))
+
+
+def _side_by_side(records: Sequence[Figures]) -> list[Figures]:
+    """A row for each load, with its records by variant."""
+    rows: dict[tuple[str, int], dict[str, Figures]] = {}
+    for one in records:
+        rows.setdefault((one["operation"], one["clients"]), {})[one["variant"]] = one
+    return list(rows.values())
+
+
+def _columns(variants: Sequence[str]) -> list[Column]:
+    def speed(variant: str) -> Column:
+        return f"{variant} ops/s", lambda row: throughput(row[variant])
+
+    return [
+        ("operation", field("nfs", "operation")),
+        ("clients", field("nfs", "clients", digits=0)),
+        *map(speed, variants),
+        *((f"nfs to {other}", field("nfs", f"share_of_{other}")) for other in variants if other != "nfs"),
+        *((f"{ours} updates/trip", field(ours, "updates_per_round_trip")) for ours in ("nfs", "fuse")),
+    ]
