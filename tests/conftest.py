@@ -32,6 +32,7 @@ LONGEST: Final = (
     "tests/simulation/test_simulation.py",
     "tests/test_native.py",
     "tests/fsck/test_cluster.py",
+    "tests/nfsd/test_linux_",
     "tests/mutants/",
     "tests/bench/test_liars_found_out.py",
     "posix mount",
