@@ -199,6 +199,8 @@ def passed_through(
     finally:
         if mounts.filesystem_at(mountpoint) is not None:
             mounts.detach(mountpoint, lazy=True)
+        else:
+            child.kill()  # interrupted while it starts: it would mount, and wait for ever
         if wait_gone([child.pid], UNMOUNT_SECONDS_MAX):
             child.kill()
         child.wait()
