@@ -22,6 +22,7 @@ from qunfs.nfsd.xdr import opaque, uints
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 from tests.support.local_qu import START_NS, LocalQu
@@ -98,10 +99,21 @@ async def _running(*tasks):
         nursery.cancel_scope.cancel()
 
 
+def _listeners_on_one_port():
+    """A port that is free at ann's address may linger at bob's, from a call in an earlier test."""
+    for _ in range(100):
+        hers = listen("127.0.21.2", 0)
+        with contextlib.suppress(LocalError):
+            return hers, listen("127.0.21.3", hers.getsockname()[1])
+        hers.close()
+    pytest.fail("no port is free at both addresses")
+
+
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
     monkeypatch.setattr("qunfs.nfsd.locks.callbacks.PATIENCE_S", PATIENCE_S)
-    with listen("127.0.21.2", 0) as hers, listen("127.0.21.3", hers.getsockname()[1]) as his:
+    hers, his = _listeners_on_one_port()
+    with hers, his:
         made = Site(tmp_path, hers.getsockname()[1])
         made.obj = await made.house.make(ROOT, b"file")
         async with _running(partial(made.anns.serve, hers), partial(made.bobs.serve, his)):

@@ -66,7 +66,7 @@ class Machine:
 
     def refusal(self, *options: str | Path, under: Sequence[str] = ()) -> str:
         """The line with which ``qunfs nfs`` gives up."""
-        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, *options)
+        done = self.run(*under, *QUNFS, "nfs", self.cluster.directory, "--wait", str(PATIENCE_S), *options)
         assert (done.returncode, done.stdout) == (1, ""), done.stderr
         assert done.stderr.splitlines()[-1].startswith("qunfs: "), done.stderr
         return done.stderr.splitlines()[-1]
