@@ -1,8 +1,10 @@
 """Calls to clients.  They go to the address that a call came from; no name that a client gives is ever resolved."""
 
 import contextlib
+import errno
 import ipaddress
 import logging
+import math
 from collections.abc import AsyncIterator
 from typing import Final
 
@@ -23,10 +25,14 @@ from qunfs.nfsd.portmap import ask_for_port
 from qunfs.nfsd.rpc import Address
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.nfsd.xdr import opaque, uint
+from qunfs.protocol.model.recent_cache import Recent
 
 log = logging.getLogger("qunfs.nfs")
 
 PATIENCE_S: Final = 10.0
+PASSED_OVER_S: Final = 300.0
+"""How long a silent address gets no offers.  Each keeps a free lock from all others, so a few could do so for ever."""
+_SILENT_KEPT: Final = 4096
 
 
 class Callbacks:
@@ -35,6 +41,7 @@ class Callbacks:
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
         self._portmap_port = portmap_port
+        self._silent_until: Recent[Address, float] = Recent(_SILENT_KEPT)
 
     async def granted(self, waiter: Waiter) -> bool:
         """Tell of an offer; whether the client may now believe that it has the lock.
@@ -42,6 +49,8 @@ class Callbacks:
         This is never repeated: a client that has taken the lock would refuse it the second time.
         """
         address, is_sent = waiter.lock.owner.host.address, False
+        if trio.current_time() < (self._silent_until.get(address) or -math.inf):
+            return False
         try:
             async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
                 if not waiter.is_offered:
@@ -52,6 +61,8 @@ class Callbacks:
                 return result.uint() == nlm4_stats.GRANTED
         except FAILURES as error:
             _warn(address, "that a lock is free", "lockd", error)
+            if not is_sent and _is_silence(error):
+                self._silent_until.put(address, trio.current_time() + PASSED_OVER_S)
             return is_sent and not isinstance(error, NotRun)
 
     async def result(self, address: Address, procedure: int, result: bytes) -> None:
@@ -90,6 +101,10 @@ class Callbacks:
             sock.close()
             raise
         return trio.SocketStream(sock)
+
+
+def _is_silence(error: Exception) -> bool:
+    return isinstance(error, trio.TooSlowError) or (isinstance(error, OSError) and error.errno == errno.EHOSTUNREACH)
 
 
 def _warn(address: Address, what: str, whom: str, error: Exception) -> None:

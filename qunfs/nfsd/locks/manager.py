@@ -1,9 +1,10 @@
 """The life of locks: offers to those who wait, reboots of clients, and the grace period after a restart."""
 
+import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -40,6 +41,16 @@ class LockBounds:
 DEFAULT_LOCK_BOUNDS: Final = LockBounds()
 
 
+@dataclass(eq=False, slots=True)
+class Request:
+    """For a lock or a share, while its permission is checked."""
+
+    host: Host
+    state: int
+    ended: set[Origin] = field(default_factory=set)
+    """Of the origins that it may turn out to have, those that a reboot has ended meanwhile."""
+
+
 class LockManager:
     """The locks of the server that has a contents folder."""
 
@@ -51,6 +62,7 @@ class LockManager:
         self._monitored = MonitorList(folder, Quota("host names", *bounds.hosts))
         self._may_reclaim = self._monitored.hosts
         self._seen_lately: set[Host] = set()
+        self._requests: set[Request] = set()
         self._calling = Quota("callbacks", *bounds.callbacks)
         self._later, self._jobs = trio.open_memory_channel[Job](math.inf)  # each is started at once
         self.state: Final = self._monitored.state
@@ -75,8 +87,20 @@ class LockManager:
         finally:
             self._sweep(self._may_reclaim)
 
-    def admit(self, host: Host, reclaims: bool) -> nlm4_stats:
-        """GRANTED if a host may lock now; it is then on the monitor list.  Raises Full and OSError."""
+    @contextlib.contextmanager
+    def request(self, host: Host, state: int = 0) -> Iterator[Request]:
+        """A client that hangs for want of replicas may well be rebooted, and would never unlock what it gets then."""
+        self._requests.add(request := Request(host, state))
+        try:
+            yield request
+        finally:
+            self._requests.remove(request)
+
+    def admit(self, request: Request, origin: Origin, reclaims: bool) -> nlm4_stats:
+        """GRANTED if its host may lock now; that is then on the monitor list.  Raises Full and OSError."""
+        host = request.host
+        if origin in request.ended:
+            return nlm4_stats.DENIED_GRACE_PERIOD  # whoever is still there asks again
         if reclaims and host not in self._may_reclaim:
             log.warning("%s has lost a lock: it reclaims it too late (see --grace) or at another server", host.address)
             return nlm4_stats.DENIED
@@ -90,11 +114,15 @@ class LockManager:
 
     def rebooted(self, peer: Peer, name: bytes, state: int | None) -> None:
         """End what a host has locked, except since the boot with this number: the news may be late, or repeated."""
-        hosts = {host for host in self._monitored.hosts if host.address == peer.address and _is_named(host, name)}
+        known = self._monitored.hosts | {request.host for request in self._requests}
+        hosts = {host for host in known if host.address == peer.address and _is_named(host, name)}
 
         def doomed(host: Host, origin: Origin) -> bool:
             return host in hosts and origin.state != state and (peer.is_privileged or not origin.secure)
 
+        for request in self._requests:
+            origins = (Origin(request.state, secure) for secure in (False, True))
+            request.ended.update(origin for origin in origins if doomed(request.host, origin))
         if hosts and self.table.free(doomed) + self.shares.free(doomed):
             log.info("%s has rebooted: its locks are free", peer.address)
 
@@ -166,6 +194,5 @@ class LockManager:
 
 
 def _is_named(host: Host, name: bytes) -> bool:
-    """A status monitor may add or omit the domain."""
-    one, other = host.name.lower(), name.lower()
-    return one in (other, other.partition(b".")[0]) or other == one.partition(b".")[0]
+    """A status monitor may add the domain.  A name without one says nothing of the namesakes in all domains."""
+    return host.name.lower() in (name.lower(), name.lower().partition(b".")[0])

@@ -13,7 +13,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant
 from qunfs.nfsd.locks import wire
-from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.locks.manager import LockManager, Request
 from qunfs.nfsd.locks.shares import READING, WRITING, Share
 from qunfs.nfsd.locks.table import Full, Origin, Owner
 from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
@@ -68,12 +68,14 @@ class LockPrograms:
     async def _lock(self, call: RpcCall) -> bytes:
         blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
         reclaims, state = call.arguments.boolean(), call.arguments.uint()
-        async with self._turn(asked.owner):
-            grant = await self._permitted(call, asked.file, to_write=exclusive)
+        async with self._request(asked.owner, state) as request:
+            grant = await self._permitted(call, asked.file, to_write=exclusive, reclaims=reclaims)
             wanted = asked.on(grant.obj, exclusive)._replace(origin=Origin(state, grant.export.secure))
-            status = self._manager.admit(asked.owner.host, reclaims)
+            status = self._manager.admit(request, wanted.origin, reclaims)
             if status is not nlm4_stats.GRANTED or self._table.lock(wanted):
                 return uint(status)
+            if reclaims:
+                log.warning("%s has lost a lock: another client has reclaimed it first", call.peer.address)
             if not blocks or reclaims or call.procedure == nlm4_proc.NM_LOCK:
                 return uint(nlm4_stats.DENIED)
             self._table.wait(wanted, _CALLBACK_COOKIE + uint(exclusive) + asked.encoded())
@@ -103,10 +105,10 @@ class LockPrograms:
 
     async def _share(self, call: RpcCall) -> bytes:
         file, owner, denied, access, reclaims = _read_share(call)
-        async with self._turn(owner):
-            grant = await self._permitted(call, file, to_write=bool(access & WRITING))
+        async with self._request(owner) as request:
+            grant = await self._permitted(call, file, to_write=bool(access & WRITING), reclaims=reclaims)
             wanted = Share(access, denied, Origin(secure=grant.export.secure))
-            status = self._manager.admit(owner.host, reclaims)
+            status = self._manager.admit(request, wanted.origin, reclaims)
             if status is not nlm4_stats.GRANTED or self._manager.shares.share(grant.obj, owner, wanted):
                 return uint(status)
             return uint(nlm4_stats.DENIED)
@@ -130,9 +132,11 @@ class LockPrograms:
         self._manager.rebooted(call.peer, call.arguments.opaque(wire.NAME_BYTES_MAX), call.arguments.uint())
         return b""
 
-    async def _permitted(self, call: RpcCall, handle: bytes, *, to_write: bool) -> Grant:
+    async def _permitted(self, call: RpcCall, handle: bytes, *, to_write: bool, reclaims: bool = False) -> Grant:
         """Whoever could have the file open may lock it; its owner may have opened it under another mode."""
         grant = await self._access.grant(call, handle, to_change=to_write)
+        if reclaims:  # it was permitted once, and the grace period may be over before the replicas answer
+            return grant
         got = await self._service.getattr(grant.credentials, grant.obj)
         check(got.status)
         file, who = got.obj_attributes, grant.credentials
@@ -142,6 +146,12 @@ class LockPrograms:
         if not (by_mode or is_superuser(who) or who.uid == file.uid):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
         return grant
+
+    @contextlib.asynccontextmanager
+    async def _request(self, owner: Owner, state: int = 0) -> AsyncIterator[Request]:
+        with self._manager.request(owner.host, state) as request:
+            async with self._turn(owner):
+                yield request
 
     @contextlib.asynccontextmanager
     async def _turn(self, owner: Owner) -> AsyncIterator[None]:

@@ -79,7 +79,7 @@ class Lock(NamedTuple):
         return self.start < other.end and other.start < self.end
 
     def excludes(self, other: "Lock") -> bool:
-        return self.overlaps(other) and (self.exclusive or other.exclusive) and self.owner != other.owner
+        return (self.exclusive or other.exclusive) and self.overlaps(other) and self.owner != other.owner
 
 
 @dataclass(eq=False, slots=True)
@@ -111,8 +111,7 @@ class LockTable:
 
     def obstacle(self, wanted: Lock) -> Lock | None:
         """A lock or an offer that is in the way."""
-        held = next(filter(wanted.excludes, self._held.get(wanted.obj, ())), None)
-        return held or next((one.lock for one in self._offers(wanted.obj) if wanted.excludes(one.lock)), None)
+        return next(filter(wanted.excludes, self._claims(wanted.obj)), None)
 
     def lock(self, wanted: Lock) -> bool:
         """Take a lock if nothing is in the way.  Raises Full."""
@@ -168,6 +167,9 @@ class LockTable:
             self._wake(sample._replace(start=0, end=END))
         return len(ended)
 
+    def _claims(self, obj: int) -> list[Lock]:
+        return [*self._held.get(obj, ()), *(waiter.lock for waiter in self._offers(obj))]
+
     def _offers(self, obj: int) -> list[Waiter]:
         return [waiter for waiter in self._waiting.get(obj, ()) if waiter.is_offered]
 
@@ -195,8 +197,20 @@ class LockTable:
             del self._waiting[waiter.lock.obj]
 
     def _wake(self, changed: Lock) -> None:
-        for waiter in self._waiting.get(changed.obj, ()):
-            if not waiter.is_offered and waiter.lock.overlaps(changed) and not self.obstacle(waiter.lock):
+        """Many wait for the same bytes as a rule, so a search looks only there, and first at what the last found."""
+        waiters = [
+            one for one in self._waiting.get(changed.obj, ()) if not one.is_offered and one.lock.overlaps(changed)
+        ]
+        if not waiters:
+            return
+        span = changed._replace(start=min(one.lock.start for one in waiters), end=max(one.lock.end for one in waiters))
+        claims = list(filter(span.overlaps, self._claims(changed.obj)))
+        obstacle: Lock | None = None
+        for waiter in waiters:
+            if obstacle is None or not waiter.lock.excludes(obstacle):
+                obstacle = next(filter(waiter.lock.excludes, claims), None)
+            if obstacle is None:
+                claims.append(waiter.lock)
                 waiter.is_offered = True
                 self._offer(waiter)
 

@@ -11,7 +11,7 @@ from qunfs.nfsd.locks.table import Host, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
-from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NSM
+from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NSM, ROFS
 from tests.nfsd.locks.conftest import until
 
 
@@ -29,6 +29,15 @@ async def test_a_reboot_ends_that_machines_earlier_locks_only(site):
         await ann.notify(b"ANN.example.org", 5)
         await site.bobs.next()
         assert [await bob.lock(at, 1) for at in range(3)] == [GRANTED, DENIED, DENIED]
+
+
+async def test_a_namesake_in_another_domain_keeps_its_locks(site):
+    async with site.serving() as (ann, bob):
+        await replace(ann, name=b"web.one.example").lock(0, 1)
+        await replace(ann, name=b"web.other.example").lock(1, 1)
+        for name in (b"web.one.example", b"web"):  # sm-notify sends both
+            await ann.notify(name, 5)
+        assert [await bob.lock(at, 1) for at in range(2)] == [GRANTED, DENIED]
 
 
 async def test_on_a_secure_export_only_root_can_tell_of_a_reboot(site):
@@ -55,6 +64,16 @@ async def test_after_restarts_only_former_holders_may_lock(site):
             assert await bob.lock(reclaim=True) == DENIED
             if reclaims:
                 assert await ann.lock(reclaim=True) == GRANTED
+
+
+async def test_a_reclaim_needs_the_export_and_one_that_loses_is_logged(site, caplog):
+    async with site.serving() as (ann, bob):
+        assert await ann.lock(0, 1) == await bob.lock(1, 1) == GRANTED
+    async with site.serving() as (ann, bob):
+        for export, status in ((b"/ro", ROFS), (b"/secure", FAILED), (b"/far", FAILED), (b"/", GRANTED)):
+            assert await replace(ann, file=site.handle(export)).lock(reclaim=True) == status
+        assert await bob.lock(1, 1, reclaim=True) == DENIED
+    assert f"{bob.address} has lost a lock" in caplog.text
 
 
 async def test_a_notification_is_repeated_until_it_is_heard(site, caplog, monkeypatch):

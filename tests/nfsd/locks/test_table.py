@@ -125,3 +125,17 @@ def test_what_exceeds_a_bound_changes_nothing():
         table.lock(Lock(4, BOB, 0, 9, True))
     assert table.held() == held
     assert table.lock(Lock(1, ANN, 9, 12, True)), "it only grows"
+
+
+@pytest.mark.parametrize("ends", [1, 1000], ids=["they wait on", "all are woken"])
+def test_an_unlock_does_not_compare_each_waiter_with_each_lock(monkeypatch, ends):
+    (table, offers), many, compared = new_table(), 100, []
+    for svid in range(many):
+        table.lock(Lock(1, BOB._replace(svid=svid), 2000 + svid, 2001 + svid, True))
+    table.lock(Lock(1, ANN, 0, 1000, True))
+    for svid in range(many):
+        table.wait(Lock(1, BOB._replace(svid=svid), 0, 1000, False), b"")
+    monkeypatch.setattr(Lock, "overlaps", lambda *both, real=Lock.overlaps: compared.append(both) or real(*both))
+    table.unlock(Lock(1, ANN, 0, ends, True))
+    assert len(offers) == (0 if ends == 1 else many)
+    assert len(compared) < 10 * many
