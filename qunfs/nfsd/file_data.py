@@ -16,13 +16,13 @@ import trio
 from fuse_client.attributes import AttributeCache
 from fuse_client.contents import ContentStore
 from fuse_client.errors import GONE, StatusError, check
-from fuse_client.file_io import FileIO
 from fuse_client.files import Files, Handle, OpenFile, may_write
 from fuse_client.gathering import Gathering
 from fuse_client.name_cache import NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.synced_io import SyncedIO
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.permissions import EXECUTE, READ, granted, is_superuser
 from qunfs.protocol.model.operation import Credentials
@@ -43,7 +43,7 @@ class FileData:
         self._service = service
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         self._files = Files(contents, self._cache, NameCache(lifetime_s=0.0, now=self._cache.now), gathering=gathering)
-        self._io = FileIO(service, contents, self._files, self._files.longer.discard)
+        self._io = SyncedIO(service, contents, self._files, self._change_verifier)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
         self.statvfs: Final = contents.statvfs
@@ -174,8 +174,11 @@ class FileData:
             self._files.unpin(file)
 
     def _give_up(self, file: OpenFile) -> None:
-        self.verifier = os.urandom(VERIFIER_BYTES)
+        self._change_verifier()
         self._let_go(file)
+
+    def _change_verifier(self) -> None:
+        self.verifier = os.urandom(VERIFIER_BYTES)
 
 
 def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:

@@ -85,6 +85,26 @@ async def test_a_new_size_survives_a_power_cut(site, nfs, top, size):
     assert await site.restart(nfs).contents(file) == b"abc\0\0"[:size]
 
 
+async def test_a_greater_size_is_not_told_before_the_disk_has_it(site, nfs, top):
+    file = await nfs.file(top, data=b"abc")
+    verifier = nfs.server.data.verifier
+    site.disk.while_syncing.append(failing(errno.EIO))
+    assert (await nfs.setattr(file, {"size": 5})).status == "IO"
+    assert nfs.server.data.verifier != verifier
+    site.disk.lose_power()
+    nfs = site.restart(nfs)
+    ok(await nfs.setattr(file, {"size": 5}))
+    assert await nfs.contents(file) == b"abc\0\0"
+
+
+async def test_unstable_writes_can_be_sent_again_after_a_kill_and_then_a_power_cut(site, nfs, file):
+    ok(await nfs.put(file, b"abc"))
+    nfs = site.restart(nfs)
+    ok(await nfs.put(file, b"abc"))
+    site.disk.lose_power()
+    ok(await site.restart(nfs).put(file, b"abc"))
+
+
 @pytest.mark.parametrize("power_cut", [False, True])
 @pytest.mark.parametrize("then", ["nothing", "idle", "chmod", "stop"])
 async def test_unstable_writes_can_be_sent_again_after_a_crash(
