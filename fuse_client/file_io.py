@@ -259,6 +259,7 @@ class FileIO:
         file.note_change(owner, max(status.st_mtime_ns, file.known.mtime))
         file.mending, file.mended_from = True, file.known.size
         try:
+            await self.before_telling(file)
             await self._report(file)
             self._files.longer.add(file.object)
         except (StatusError, OperationRefused) as error:  # the file stays dirty, and this mount shows what it has
@@ -355,6 +356,9 @@ class FileIO:
         return end
 
     # --- telling the attribute object -------------------------------------------------------------------------------
+
+    async def before_telling(self, file: OpenFile) -> None:
+        """For a subclass: a size is about to be told that was raised by a truncation, or left by a killed process."""
 
     async def fsync(self, handle: Handle) -> None:
         """Make contents durable, then tell the attribute object."""
@@ -499,6 +503,8 @@ class FileIO:
     async def _send_size(
         self, file: OpenFile, new: sattr3, credentials: Credentials, before: int, granted: bool, guard: int | None
     ) -> None:
+        if (new.size or 0) > file.known.size:
+            await self.before_telling(file)
         generation = file.known.generation if new.size else None
         new = new._replace(store=self._contents.identity, generation=generation)
         try:

@@ -9,8 +9,6 @@ from fuse_client.contents import ContentStore
 from fuse_client.file_io import FileIO
 from fuse_client.files import Files, OpenFile
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import sattr3
-from qunfs.protocol.model.operation import Credentials
 
 
 class SyncedIO(FileIO):
@@ -23,19 +21,7 @@ class SyncedIO(FileIO):
         super().__init__(service, contents, files, files.longer.discard)
         self._lost = lost
 
-    async def _send_size(
-        self, file: OpenFile, new: sattr3, credentials: Credentials, before: int, granted: bool, guard: int | None
-    ) -> None:
-        if (new.size or 0) > file.known.size:
-            await self._to_disk(file)
-        await super()._send_size(file, new, credentials, before, granted, guard)
-
-    async def _report(self, file: OpenFile) -> None:
-        if file.mending:
-            await self._to_disk(file)
-        await super()._report(file)
-
-    async def _to_disk(self, file: OpenFile) -> None:
+    async def before_telling(self, file: OpenFile) -> None:
         try:
             if file.fd is not None:
                 await trio.to_thread.run_sync(os.fsync, file.fd)
