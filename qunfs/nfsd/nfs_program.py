@@ -7,6 +7,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.duplicates import Duplicates
 from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.nfs_queries import Queries
 from qunfs.nfsd.nfs_updates import Updates
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
@@ -22,7 +23,8 @@ _NO_WCC: Final = FALSE + FALSE
 
 def nfs_program(service: MetadataService, access: Access, data: FileData) -> Program:
     """The procedures in the order of RFC 1813, each with what follows the status when it raises an error."""
-    queries, updates, once = Queries(service, access, data), Updates(service, access, data), Duplicates().once
+    hints, once = Hints(), Duplicates().once
+    queries, updates = Queries(service, access, data, hints), Updates(service, access, data, hints)
     table: list[tuple[Procedure, bytes]] = [
         (queries.getattr, b""),
         (partial(once, updates.setattr), _NO_WCC),

@@ -7,6 +7,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
 from qunfs.nfsd.access import Access, Grant
 from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
@@ -23,8 +24,8 @@ _DEPTH_MAX: Final = 2048
 class Queries:
     """Each method is the procedure of its name."""
 
-    def __init__(self, service: MetadataService, access: Access, data: FileData) -> None:
-        self._service, self._access, self._data = service, access, data
+    def __init__(self, service: MetadataService, access: Access, data: FileData, hints: Hints) -> None:
+        self._service, self._access, self._data, self._hints = service, access, data, hints
 
     def _post_op(self, grant: Grant, attributes: fattr3 | None) -> bytes:
         return pack_post_op(self._data.shown(attributes), grant.fsid)
@@ -48,6 +49,7 @@ class Queries:
             return self._result(grant, got.status, got.dir_attributes)
         if name == b"..":
             await self._require_within(grant, got.object)
+        self._hints.saw(grant.obj, name, got.object)
         both = self._post_op(grant, got.obj_attributes) + self._post_op(grant, got.dir_attributes)
         return uint(_OK) + opaque(self._access.handle(grant, got.object)) + both
 
@@ -100,6 +102,8 @@ class Queries:
         entries: list[bytes] = []
         for entry in got.entries:
             known = entry.name_attributes
+            if known is not None:
+                self._hints.saw(grant.obj, entry.name, entry.fileid)
             packed = _entry(grant, entry.fileid, entry.name, entry.cookie) + self._post_op(grant, known)
             packed += FALSE if known is None else TRUE + opaque(self._access.handle(grant, entry.name_handle))
             room -= UNIT + len(packed)

@@ -10,6 +10,7 @@ from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant
 from qunfs.nfsd.duplicates import tag_of
 from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
@@ -31,8 +32,8 @@ class stable_how(IntEnum):
 class Updates:
     """Each method is the procedure of its name."""
 
-    def __init__(self, service: MetadataService, access: Access, data: FileData) -> None:
-        self._service, self._access, self._data = service, access, data
+    def __init__(self, service: MetadataService, access: Access, data: FileData, hints: Hints) -> None:
+        self._service, self._access, self._data, self._hints = service, access, data, hints
 
     def _once(self, call: RpcCall) -> MetadataService:
         """The service for a call whose arguments have not been read yet."""
@@ -80,18 +81,18 @@ class Updates:
         if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
             resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size))
             made = made._replace(obj_attributes=resized.after)
-        return self._made(grant, made)
+        return self._made(grant, name, made)
 
     async def mkdir(self, call: RpcCall) -> bytes:
         service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
         grant = await self._grant(call, handle)
-        return self._made(grant, await service.mkdir(grant.credentials, grant.obj, name, new))
+        return self._made(grant, name, await service.mkdir(grant.credentials, grant.obj, name, new))
 
     async def symlink(self, call: RpcCall) -> bytes:
         service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
         target = call.arguments.opaque(TEXT_BYTES_MAX)
         grant = await self._grant(call, handle)
-        return self._made(grant, await service.symlink(grant.credentials, grant.obj, name, new, target))
+        return self._made(grant, name, await service.symlink(grant.credentials, grant.obj, name, new, target))
 
     async def mknod(self, call: RpcCall) -> bytes:
         service, (handle, name), kind = self._once(call), read_place(call.arguments), call.arguments.enum(ftype3)
@@ -100,11 +101,12 @@ class Updates:
         new = read_sattr(call.arguments)
         device = (call.arguments.uint(), call.arguments.uint()) if kind in _DEVICES else (0, 0)
         grant = await self._grant(call, handle)
-        return self._made(grant, await service.mknod(grant.credentials, grant.obj, name, kind, new, device))
+        return self._made(grant, name, await service.mknod(grant.credentials, grant.obj, name, kind, new, device))
 
-    def _made(self, grant: Grant, made: CREATE3res) -> bytes:
+    def _made(self, grant: Grant, name: bytes, made: CREATE3res) -> bytes:
         result = uint(made.status)
         if made.status is _OK:
+            self._hints.saw(grant.obj, name, made.obj)
             result += TRUE + opaque(self._access.handle(grant, made.obj))
             result += pack_post_op(self._data.shown(made.obj_attributes), grant.fsid)
         return result + pack_wcc(made.dir_wcc, grant.fsid)
@@ -121,14 +123,14 @@ class Updates:
     async def remove(self, call: RpcCall) -> bytes:
         service, (handle, name) = self._once(call), read_place(call.arguments)
         grant = await self._grant(call, handle)
-        got = await service.remove(grant.credentials, grant.obj, name)
+        got = await service.remove(grant.credentials, grant.obj, name, self._hints.of(grant.obj, name))
         self._data.lost_link(got.obj_attributes)
         return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
 
     async def rmdir(self, call: RpcCall) -> bytes:
         service, (handle, name) = self._once(call), read_place(call.arguments)
         grant = await self._grant(call, handle)
-        got = await service.rmdir(grant.credentials, grant.obj, name)
+        got = await service.rmdir(grant.credentials, grant.obj, name, self._hints.of(grant.obj, name))
         return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
 
     async def rename(self, call: RpcCall) -> bytes:

@@ -149,3 +149,13 @@ async def test_on_full_disks(site, stage, top):
     assert await other.mkdir(top, b"d") == made
     assert (await other.mkdir(top, b"e")).status == "NOSPC"
     assert ok(await who.rmdir(top, b"d")) == await other.rmdir(top, b"d")
+
+
+async def test_removing_a_known_name_is_one_trip_and_an_outdated_hint_does_no_harm(site, nfs, top):
+    arguments, other = (await furnish(nfs, top))["remove"], site.start()
+    trips = nfs.server.core.trips
+    ok(await nfs.call("remove", *arguments))
+    assert nfs.server.core.trips == trips + 1
+    await other.file(top)
+    ok(await nfs.call("remove", *arguments))
+    assert (await other.call("lookup", *arguments)).status == "NOENT"
