@@ -26,9 +26,10 @@ def test_a_seed_repeats_itself() -> None:
 
 
 def _first_violation(name: str) -> tuple[str, str] | None:
+    """A seed in which the broken code crashes, as on its own broken journal, says nothing about the oracles."""
     MUTANTS[name].apply()
     violations = (run(Plan(seed, workload="delegations")).violation for seed in range(200))
-    return next(((name, violation) for violation in violations if violation), None)
+    return next(((name, violation) for violation in violations if violation and "\n  File " not in violation), None)
 
 
 @pytest.mark.parametrize(
