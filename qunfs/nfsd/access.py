@@ -9,11 +9,12 @@ from typing import Final, NamedTuple
 import trio
 
 from fuse_client.errors import StatusError
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.handles import Handles
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.objects.attributes import ID_MAX
+from qunfs.objects.permissions import granted, is_superuser
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.recent_cache import Recent
@@ -87,6 +88,12 @@ class Access:
             known = (time.monotonic() + GROUPS_KEPT_S, groups)
             self._groups.put(uid, known)
         return known[1]
+
+
+def require_any(who: Credentials, file: fattr3, rights: int) -> None:
+    """Refuse a user who has none of some rights.  The owner may have opened it under another mode (RFC 1813, 4.4)."""
+    if not (granted(file.mode, file.uid, file.gid, who) & rights or is_superuser(who) or who.uid == file.uid):
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
 def groups_here(uid: int) -> tuple[int, ...]:

@@ -16,15 +16,16 @@ import trio
 from fuse_client.attributes import AttributeCache
 from fuse_client.contents import ContentStore
 from fuse_client.errors import GONE, StatusError, check
-from fuse_client.files import Files, Handle, OpenFile, may_write
+from fuse_client.files import Files, Handle, OpenFile
 from fuse_client.gathering import Gathering
 from fuse_client.name_cache import NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
+from qunfs.nfsd.access import require_any
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.synced_io import SyncedIO
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
-from qunfs.objects.permissions import EXECUTE, READ, granted, is_superuser
+from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
 
 REPORT_AFTER_S: Final = 2.0
@@ -198,14 +199,10 @@ def _require_regular(_who: Credentials, attributes: fattr3) -> None:
 
 
 def _require_readable(who: Credentials, attributes: fattr3) -> None:
-    """The owner may have opened it under another mode, and to run a program is to read it (RFC 1813, section 4.4)."""
     _require_regular(who, attributes)
-    by_mode = granted(attributes.mode, attributes.uid, attributes.gid, who) & (READ | EXECUTE)
-    if not (by_mode or is_superuser(who) or who.uid == attributes.uid):
-        raise StatusError(nfsstat3.NFS3ERR_ACCES)
+    require_any(who, attributes, READ | EXECUTE)  # to run a program is to read it
 
 
 def _require_writable(who: Credentials, attributes: fattr3) -> None:
     _require_regular(who, attributes)
-    if not (may_write(attributes, who) or who.uid == attributes.uid):
-        raise StatusError(nfsstat3.NFS3ERR_ACCES)
+    require_any(who, attributes, WRITE)

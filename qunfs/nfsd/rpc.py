@@ -118,11 +118,16 @@ class Dispatcher:
             return accept_stat.SYSTEM_ERR, b""
 
 
+def skip_verifier(reader: Reader) -> None:
+    """That of a call or a reply: with AUTH_NONE and AUTH_SYS it proves nothing."""
+    reader.uint()
+    reader.opaque(_AUTH_BYTES_MAX)
+
+
 def _caller(reader: Reader) -> tuple[bytes, Credentials | None]:
     """Read credential and verifier (RFC 5531, appendix A)."""
     flavor, body = reader.at_most(AUTH_SYS), Reader(reader.opaque(_AUTH_BYTES_MAX))
-    reader.uint()
-    reader.opaque(_AUTH_BYTES_MAX)
+    skip_verifier(reader)
     if flavor == AUTH_NONE:
         return b"", None
     body.uint()  # the stamp

@@ -6,10 +6,8 @@ from typing import Final
 import trio
 
 from qunfs.nfsd.records import RecordDecoder, marked
-from qunfs.nfsd.rpc import AUTH_NONE, CALL, REPLY, VERSION, accept_stat
+from qunfs.nfsd.rpc import AUTH_NONE, CALL, REPLY, VERSION, accept_stat, skip_verifier
 from qunfs.nfsd.xdr import Garbage, Reader, uints
-
-_VERIFIER_BYTES_MAX: Final = 400
 
 
 class NotRun(Exception):
@@ -53,8 +51,7 @@ class RpcClient:
             raise Garbage("not the reply to the call")
         if reply.boolean():
             raise NotRun("the call is denied")
-        reply.uint()
-        reply.opaque(_VERIFIER_BYTES_MAX)
+        skip_verifier(reply)
         if (status := reply.enum(accept_stat)) is not accept_stat.SUCCESS:
             raise NotRun(status.name)
         return reply

@@ -11,7 +11,7 @@ import trio
 from fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
-from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.access import Access, Grant, require_any
 from qunfs.nfsd.locks import wire
 from qunfs.nfsd.locks.manager import LockManager, Request
 from qunfs.nfsd.locks.shares import READING, WRITING, Share
@@ -20,7 +20,7 @@ from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import opaque, uint, uints
-from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser
+from qunfs.objects.permissions import EXECUTE, READ, WRITE
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -133,7 +133,7 @@ class LockPrograms:
         return b""
 
     async def _permitted(self, call: RpcCall, handle: bytes, *, to_write: bool, reclaims: bool = False) -> Grant:
-        """Whoever could have the file open may lock it; its owner may have opened it under another mode."""
+        """Whoever could have the file open may lock it."""
         grant = await self._access.grant(call, handle, to_change=to_write)
         if reclaims:  # it was permitted once, and the grace period may be over before the replicas answer
             return grant
@@ -142,9 +142,7 @@ class LockPrograms:
         file, who = got.obj_attributes, grant.credentials
         if file is None or file.type is not ftype3.NF3REG:
             raise StatusError(nfsstat3.NFS3ERR_INVAL)
-        by_mode = granted(file.mode, file.uid, file.gid, who) & (WRITE if to_write else READ | WRITE | EXECUTE)
-        if not (by_mode or is_superuser(who) or who.uid == file.uid):
-            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        require_any(who, file, WRITE if to_write else READ | WRITE | EXECUTE)
         return grant
 
     @contextlib.asynccontextmanager
