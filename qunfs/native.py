@@ -26,22 +26,22 @@ _MODULES: Final = (
     "qunfs/net/frames.py",
     "qunfs/net/reactor.py",
     "qunfs/net/tls.py",
-    "server/disk_rows.py",
-    "server/journal.py",
-    "server/registers.py",
-    "server/service.py",
-    "server/store.py",
-    "server/turns.py",
+    "qunfs/server/disk_rows.py",
+    "qunfs/server/journal.py",
+    "qunfs/server/registers.py",
+    "qunfs/server/service.py",
+    "qunfs/server/store.py",
+    "qunfs/server/turns.py",
 )
 _PACKAGES: Final = (
     "qunfs/protocol",
     "qunfs/objects",
     "qunfs/delegation",
     "qunfs/registers",
-    "bench/baselines/pbft/core",
+    "qunfs/bench/baselines/pbft/core",
 )
 """The last one is what ours is compared with: compiled as well, or the comparison would not be fair."""
-_KNOWN_TO_THEM: Final = (*_PACKAGES, "qunfs/net", "server")
+_KNOWN_TO_THEM: Final = (*_PACKAGES, "qunfs/net", "qunfs/server")
 """Constants of these may have gone into any compiled module; the import contracts keep others out."""
 _SUFFIX: Final = EXTENSION_SUFFIXES[0]
 

@@ -8,7 +8,7 @@ import grimp
 from qunfs.native import ROOT
 from qunfs.old_names import MOVED
 
-PACKAGES = ("qunfs", "server", "fuse_client", "bench")
+PACKAGES = ("qunfs",)
 
 
 def test_no_circle_of_imports_between_files():

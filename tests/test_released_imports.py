@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from bench.system import temporary_directory
 from qunfs import cluster
+from qunfs.bench.system import temporary_directory
 from qunfs.driver import client
 from qunfs.net.driver import QuClient, open_client
 from qunfs.nfs.service import MetadataService

@@ -11,8 +11,8 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
-from bench.postmark import Phase, Result
-from bench.postmark import Progress as PostmarkProgress
+from qunfs.bench.postmark import Phase, Result
+from qunfs.bench.postmark import Progress as PostmarkProgress
 from qunfs.cli.demo_story import Event
 from qunfs.cli.status import FIGURES, figures
 

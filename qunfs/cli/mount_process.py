@@ -25,8 +25,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from fuse_client.mount import MountOptions
     from qunfs.driver.client import QuClient
+    from qunfs.fuse_client.mount import MountOptions
 
 log = logging.getLogger("qunfs.mount")
 
@@ -57,8 +57,8 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
 
 
 def _fuse_options(given: dict[str, str | None]) -> "MountOptions":
-    from fuse_client.mount import MountOptions
     from qunfs.delegation.holder import Mode
+    from qunfs.fuse_client.mount import MountOptions
 
     typed = typed_options(given)
     believe_cache = typed.pop("nocto", False)
@@ -68,8 +68,8 @@ def _fuse_options(given: dict[str, str | None]) -> "MountOptions":
 
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Whether it was mounted at all before a signal ended it."""
-    import fuse_client.mount
-    import fuse_client.request_loop
+    import qunfs.fuse_client.mount
+    import qunfs.fuse_client.request_loop
     from qunfs.driver.holder import HoldingClient
     from qunfs.objects import REGISTRY
 
@@ -88,7 +88,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
             announce(NOTE, line)
-        fuse_client.request_loop.enable(core.fileno(), core.take_replies)
+        qunfs.fuse_client.request_loop.enable(core.fileno(), core.take_replies)
         garbage_collection.collect_rarely()
 
         def on_ready() -> None:
@@ -97,7 +97,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
             core.yield_to(_fuse_descriptor())
             nursery.start_soon(_try_mountpoint, request, core, announce)
 
-        await fuse_client.mount.serve(
+        await qunfs.fuse_client.mount.serve(
             service, request.mountpoint, request.contents, options, on_ready, core.give_up, core
         )
         nursery.cancel_scope.cancel()

@@ -13,9 +13,6 @@ from typing import Final
 
 import trio
 
-from fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
-from fuse_client.errors import StatusError
-from fuse_client.gathering import gathering
 from qunfs import garbage_collection, mounts
 from qunfs.cli.client_process import await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
 from qunfs.cli.clocks import ask_for_clocks
@@ -25,6 +22,9 @@ from qunfs.cli.throttle import Throttle
 from qunfs.cluster import Cluster
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
+from qunfs.fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
+from qunfs.fuse_client.errors import StatusError
+from qunfs.fuse_client.gathering import gathering
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.exports import Export, Exports

@@ -114,7 +114,7 @@ def _require_that_others_are_well(loaded: "Cluster", server: int, client: str | 
 def _forget(loaded: "Cluster", server: int) -> None:
     """Stop a server and set its data aside."""
     from qunfs import processes
-    from server.store import set_aside
+    from qunfs.server.store import set_aside
 
     processes.stop(loaded, [server])
     if loaded.data_directory(server).exists():

@@ -46,7 +46,7 @@ def be_replica(request: ServeRequest) -> int:
     loaded = cluster.load(request.directory)
     loaded.data_directory(request.server)  # refuses a number that the cluster does not have
     with processes.registered(loaded, request.server):
-        from server import service
+        from qunfs.server import service
 
         throttle = log_to_standard_error()
         try:

@@ -35,7 +35,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
 
 def left_in(folder: Path) -> str | None:
     """What to tell the user of a folder that no mount uses; None if nothing is left there."""
-    from fuse_client.journal import NAME, JournalFile
+    from qunfs.fuse_client.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
         return None

@@ -10,11 +10,11 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
-from fuse_client.contents import ContentStore
-from fuse_client.journal import JournalFile
 from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind
 from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.walk import SUPERUSER, attributes_in, replies
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.journal import JournalFile
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import is_file

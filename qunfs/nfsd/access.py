@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from fuse_client.errors import StatusError
+from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.handles import Handles

@@ -13,12 +13,12 @@ from typing import Final
 
 import trio
 
-from fuse_client.attributes import AttributeCache
-from fuse_client.contents import ContentStore
-from fuse_client.errors import GONE, StatusError, check
-from fuse_client.files import Files, Handle, OpenFile
-from fuse_client.gathering import Gathering
-from fuse_client.name_cache import NameCache
+from qunfs.fuse_client.attributes import AttributeCache
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.errors import GONE, StatusError, check
+from qunfs.fuse_client.files import Files, Handle, OpenFile
+from qunfs.fuse_client.gathering import Gathering
+from qunfs.fuse_client.name_cache import NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any

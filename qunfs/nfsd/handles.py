@@ -13,8 +13,8 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
-from fuse_client.errors import StatusError
 from qunfs.cluster.keys import write_new
+from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError

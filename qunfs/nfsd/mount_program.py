@@ -4,7 +4,7 @@ import logging
 import os
 from typing import Final
 
-from fuse_client.errors import StatusError, check
+from qunfs.fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.access import Access

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from fuse_client.errors import StatusError, check
+from qunfs.fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
 from qunfs.nfsd.access import Access, Grant

@@ -3,8 +3,8 @@
 from enum import IntEnum
 from typing import Final
 
-from fuse_client.errors import StatusError
 from qunfs.driver.wall_clock import WALL
+from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.nfsd.access import Access, Grant

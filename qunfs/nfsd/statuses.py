@@ -6,7 +6,7 @@ from typing import Final
 
 import pyfuse3
 
-from fuse_client.errors import StatusError
+from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import NoRoom, OperationGivenUp, OperationRefused, QunfsError, WrongClock
 

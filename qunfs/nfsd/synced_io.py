@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import trio
 
-from fuse_client.contents import ContentStore
-from fuse_client.file_io import FileIO
-from fuse_client.files import Files, OpenFile
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.file_io import FileIO
+from qunfs.fuse_client.files import Files, OpenFile
 from qunfs.nfs.service import MetadataService
 
 

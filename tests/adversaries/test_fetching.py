@@ -15,7 +15,7 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.protocol.store.interface import MemoryRows
-from server.store import open_store
+from qunfs.server.store import open_store
 from tests.adversaries.alone_world import ALONE, CLIENTS, RIGHTS, World
 from tests.adversaries.test_mixed_again import FILES, Adopting, Waiting
 from tests.protocol.contention import RIVAL

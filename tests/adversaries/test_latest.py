@@ -46,8 +46,8 @@ from qunfs.protocol.replica.object_sync import answer_sync
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.protocol.store.interface import MemoryRows, Redo
 from qunfs.protocol.store.versions import VersionStore
-from server.service import Service, Stumbled
-from server.store import open_store
+from qunfs.server.service import Service, Stumbled
+from qunfs.server.store import open_store
 from tests.adversaries.alone_world import World, bound
 from tests.adversaries.forgetting import Forgetting, announces, without
 from tests.protocol.contention import RIVAL

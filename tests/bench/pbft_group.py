@@ -7,11 +7,11 @@ from random import Random
 
 import msgpack
 
-from bench.baselines.pbft.core.client import NAME_BYTES, PbftClient
-from bench.baselines.pbft.core.macs import ClientMacs, ReplicaMacs
-from bench.baselines.pbft.core.ordering import Origin, Replica
-from bench.baselines.pbft.core.state import ServiceState
-from bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning, replicas_for
+from qunfs.bench.baselines.pbft.core.client import NAME_BYTES, PbftClient
+from qunfs.bench.baselines.pbft.core.macs import ClientMacs, ReplicaMacs
+from qunfs.bench.baselines.pbft.core.ordering import Origin, Replica
+from qunfs.bench.baselines.pbft.core.state import ServiceState
+from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning, replicas_for
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import MalformedMessage

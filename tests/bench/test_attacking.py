@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 import trio
 
-from bench import attacking, malevolent, malevolent_client, relentless
-from bench.attacked_client import FILES, PatientRecorder, _groups
-from bench.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
-from bench.measuring.closed_loop import Schedule, run_loops
-from bench.measuring.latencies import unpacked
-from bench.postmark_trace import Kind
-from bench.system import System
 from qunfs import cluster
+from qunfs.bench import attacking, malevolent, malevolent_client, relentless
+from qunfs.bench.attacked_client import FILES, PatientRecorder, _groups
+from qunfs.bench.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
+from qunfs.bench.measuring.closed_loop import Schedule, run_loops
+from qunfs.bench.measuring.latencies import unpacked
+from qunfs.bench.postmark_trace import Kind
+from qunfs.bench.system import System
 
 PATIENCE_S = 100.0
 
@@ -87,7 +87,14 @@ def test_transactions_come_after_the_files() -> None:
 
 
 def attacker(system: System, *words: str) -> "subprocess.Popen[str]":
-    command = [sys.executable, "-m", "bench.malevolent_client", str(system.cluster.directory), "--client", "client-2"]
+    command = [
+        sys.executable,
+        "-m",
+        "qunfs.bench.malevolent_client",
+        str(system.cluster.directory),
+        "--client",
+        "client-2",
+    ]
     return subprocess.Popen([*command, *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 

@@ -1,7 +1,7 @@
 import pytest
 
-from bench import hash_tree
-from bench.hash_tree import TreeAuthenticator, cheaper_from, leaf_of
+from qunfs.bench import hash_tree
+from qunfs.bench.hash_tree import TreeAuthenticator, cheaper_from, leaf_of
 from qunfs.protocol.model.authenticator import column
 
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from bench import ablation, hypothetical
-from bench.counter import Load
 from qunfs import native
+from qunfs.bench import ablation, hypothetical
+from qunfs.bench.counter import Load
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -41,7 +41,7 @@ def test_the_environment_is_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_wrong_usage_says_what_is_right(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "bench.hypothetical", "replica", str(tmp_path), "--server", "0"]
+    command = [sys.executable, "-m", "qunfs.bench.hypothetical", "replica", str(tmp_path), "--server", "0"]
     done = subprocess.run(
         command,
         capture_output=True,

@@ -8,8 +8,8 @@ import msgpack
 import pytest
 import trio
 
-from bench import lies, malevolent
 from qunfs import cluster, processes
+from qunfs.bench import lies, malevolent
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
@@ -53,7 +53,7 @@ def test_clients_count_right_whatever_one_replica_says(six: Cluster, kind: str, 
 
     trio.run(count)
     processes.stop(six, [server])
-    processes.start_and_wait(six, [server], ["--kind", kind, "--durability", "async"], module="bench.malevolent")
+    processes.start_and_wait(six, [server], ["--kind", kind, "--durability", "async"], module="qunfs.bench.malevolent")
     try:
         trio.run(count)
     finally:

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from bench import postmark_trace
-from bench.measuring.closed_loop import Recorder, Schedule
-from bench.nfs_server.client import opened
-from bench.nfs_server.workloads import Directory, Worker, check, contents
-from bench.postmark_trace import Kind
+from qunfs.bench import postmark_trace
+from qunfs.bench.measuring.closed_loop import Recorder, Schedule
+from qunfs.bench.nfs_server.client import opened
+from qunfs.bench.nfs_server.workloads import Directory, Worker, check, contents
+from qunfs.bench.postmark_trace import Kind
 from qunfs.protocol.model.errors import LocalError
 
 

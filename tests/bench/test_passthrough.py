@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import mounted
 from qunfs import mounts
+from qunfs.bench import mounted
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from bench.baselines.pbft.core.messages import TYPE_CHECKPOINT
-from bench.baselines.pbft.core.tuning import Tuning
+from qunfs.bench.baselines.pbft.core.messages import TYPE_CHECKPOINT
+from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from tests.bench.pbft_group import Group, fetch, increment
 
 SMALL = Tuning(checkpoint_every=4, log_batches_max=8, batch_entries_max=3)

@@ -5,7 +5,7 @@ from itertools import count
 import msgpack
 import pytest
 
-from bench.baselines.pbft.core.messages import (
+from qunfs.bench.baselines.pbft.core.messages import (
     TENTATIVE,
     TYPE_READ,
     TYPE_REPLY,
@@ -13,7 +13,7 @@ from bench.baselines.pbft.core.messages import (
     pack_reply,
     parse_reply_untrusted,
 )
-from bench.baselines.pbft.core.tuning import Tuning
+from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from tests.bench.pbft_group import Group, Packet, fetch, increment
 
 

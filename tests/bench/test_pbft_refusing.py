@@ -2,11 +2,11 @@
 
 import pytest
 
-from bench.baselines.pbft.core import messages
-from bench.baselines.pbft.core.agreement import StateDiffers
-from bench.baselines.pbft.core.messages import Checkpoint, Entry, Request, Status
-from bench.baselines.pbft.core.ordering import Origin
-from bench.baselines.pbft.core.tuning import Tuning
+from qunfs.bench.baselines.pbft.core import messages
+from qunfs.bench.baselines.pbft.core.agreement import StateDiffers
+from qunfs.bench.baselines.pbft.core.messages import Checkpoint, Entry, Request, Status
+from qunfs.bench.baselines.pbft.core.ordering import Origin
+from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import MalformedMessage
 from tests.bench.pbft_group import Group, Packet, increment

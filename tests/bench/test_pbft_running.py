@@ -12,17 +12,17 @@ import msgpack
 import pytest
 import trio
 
-from bench.baselines.pbft import driver, keys, runner
-from bench.baselines.pbft.core.client import PrimaryFailed
-from bench.baselines.pbft.core.state import ServiceState
-from bench.baselines.pbft.core.tuning import Tuning
-from bench.baselines.pbft.options import arguments_of
-from bench.measuring.document import complaints
-from bench.system import processes_of, tear_down
 from qunfs import cluster, processes
+from qunfs.bench.baselines.pbft import driver, keys, runner
+from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
+from qunfs.bench.baselines.pbft.core.state import ServiceState
+from qunfs.bench.baselines.pbft.core.tuning import Tuning
+from qunfs.bench.baselines.pbft.options import arguments_of
+from qunfs.bench.measuring.document import complaints
+from qunfs.bench.system import processes_of, tear_down
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.bench.pbft_group import fetch, increment
 
 SMALL = Tuning(checkpoint_every=8, log_batches_max=16)
@@ -135,7 +135,7 @@ def test_another_cluster_is_refused(tmp_path: Path) -> None:
 def test_the_command_prints_one_document(tmp_path: Path, operation: str) -> None:
     options = ["--faults", "1", "--clients", "1,3", "--processes", "2", "--seconds", "1", "--attempts", "1"]
     options += ["--operation", operation, "--json", "-", "--place", str(tmp_path)]
-    command = [sys.executable, "-m", "bench.baselines.pbft", *options]
+    command = [sys.executable, "-m", "qunfs.bench.baselines.pbft", *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=400, check=False)
     assert done.returncode == 0, done.stderr
     made = json.loads(done.stdout)
@@ -156,7 +156,7 @@ def test_the_command_prints_one_document(tmp_path: Path, operation: str) -> None
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_command_leaves_nothing(tmp_path: Path, number: signal.Signals) -> None:
-    command = [sys.executable, "-m", "bench.baselines.pbft", "--clients", "2", "--seconds", "60", "--place"]
+    command = [sys.executable, "-m", "qunfs.bench.baselines.pbft", "--clients", "2", "--seconds", "60", "--place"]
     child = subprocess.Popen([*command, str(tmp_path)], stderr=subprocess.PIPE, text=True, start_new_session=True)
     try:
         end = time.monotonic() + 200

@@ -5,12 +5,12 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from bench.baselines.pbft.core.messages import Entry, pack_batch, pack_bundle, request_digest
-from bench.baselines.pbft.core.state import ServiceState
+from qunfs.bench.baselines.pbft.core.messages import Entry, pack_batch, pack_bundle, request_digest
+from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.store.interface import MemoryRows
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 
 SESSION = b"s" * 16
 

@@ -3,11 +3,11 @@ from typing import Any
 
 import pytest
 
-from bench import drawing, paper, plots
-from bench.comparing import lost, rows
-from bench.drawing import Line
-from bench.measuring.document import CONFIGURATION, MEASURED, document
-from bench.report import page
+from qunfs.bench import drawing, paper, plots
+from qunfs.bench.comparing import lost, rows
+from qunfs.bench.drawing import Line
+from qunfs.bench.measuring.document import CONFIGURATION, MEASURED, document
+from qunfs.bench.report import page
 
 
 def record(workload: str, b: int | None = 1, ops_per_s: float = 100.0, **more: Any) -> dict[str, Any]:

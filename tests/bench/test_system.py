@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import system
 from qunfs import processes
+from qunfs.bench import system
 from qunfs.protocol.model.errors import LocalError
 
 SLEEP = "import time; time.sleep(60)"

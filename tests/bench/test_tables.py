@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import tables
-from bench.measuring.document import document
+from qunfs.bench import tables
+from qunfs.bench.measuring.document import document
 from tests.bench.test_plots import part, record
 
 

@@ -3,9 +3,9 @@ from typing import Any
 
 import pytest
 
-from bench.work import tree
-from bench.work.steps import Job, steps_for
-from bench.work.turns import set_shares
+from qunfs.bench.work import tree
+from qunfs.bench.work.steps import Job, steps_for
+from qunfs.bench.work.turns import set_shares
 from qunfs.protocol.model.errors import LocalError
 
 

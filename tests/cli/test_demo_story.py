@@ -3,9 +3,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.postmark import Phase, Progress
-from bench.system import System
 from qunfs import processes
+from qunfs.bench.postmark import Phase, Progress
+from qunfs.bench.system import System
 from qunfs.cli import demo_story
 from qunfs.cli.demo_story import Event, Story
 from qunfs.cluster import Cluster

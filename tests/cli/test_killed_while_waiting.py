@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from fuse_client.interrupts import LOOK_S, is_dying
 from qunfs import cluster, processes
+from qunfs.fuse_client.interrupts import LOOK_S, is_dying
 from tests.cli.test_end_to_end import PATIENCE_S, done, eventually
 
 WRITES_AND_WAITS = """

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from bench.counter_client import increment_of
 from qunfs import mounts, processes, reloading
+from qunfs.bench.counter_client import increment_of
 from qunfs.cluster import Cluster, changing, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY

@@ -74,8 +74,8 @@ HEAVY = {"typer", "pydantic", "rich", "trio", "pyfuse3"}
 
 
 def test_a_replica_loads_nothing_that_it_does_not_need(made: Cluster) -> None:
-    loaded = loaded_by(f"{MAIN}\nimport server.service", "serve", str(made.directory), "--server", "99")
-    assert {"qunfs.cluster", "server.service"} <= loaded
+    loaded = loaded_by(f"{MAIN}\nimport qunfs.server.service", "serve", str(made.directory), "--server", "99")
+    assert {"qunfs.cluster", "qunfs.server.service"} <= loaded
     assert not HEAVY & loaded
 
 

@@ -16,7 +16,7 @@ STUMBLES = """
     from qunfs import cluster, processes
     from qunfs.protocol.model.messages import Type
     from qunfs.protocol.replica.state_machine import Replica
-    from server import service
+    from qunfs.server import service
 
     class Stumbling(Replica):
         def step(self, origin, payload, now, wall_ns):

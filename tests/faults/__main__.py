@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.system import Interrupted, interruptible
+from qunfs.bench.system import Interrupted, interruptible
 from tests.faults.running import Plan, run
 from tests.simulation.oracles import Violation
 

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import trio
 
-from bench import system
 from qunfs import cluster, processes
+from qunfs.bench import system
 from qunfs.driver.client import open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
@@ -273,7 +273,7 @@ class Run:
             processes.kill(self.made, move.who)
         if move.what is What.LIE:
             words = [*self._durability(move.who), "--kind", move.kind]
-            processes.start(self.made, move.who, words, module="bench.malevolent")
+            processes.start(self.made, move.who, words, module="qunfs.bench.malevolent")
         else:
             processes.start(self.made, move.who, self._durability(move.who))
 

@@ -15,7 +15,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.store.interface import Overlay
-from server.store import ReplicaStore, open_store
+from qunfs.server.store import ReplicaStore, open_store
 from tests.simulation.oracles import Violation
 from tests.support.local_qu import LocalQu, State
 

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from bench import system
+from qunfs.bench import system
 from qunfs.protocol.model.quorum import threshold
 from tests.faults.running import CLIENTS, SOURCES, Plan, run
 from tests.faults.schedule import KINDS, What, schedule

@@ -26,7 +26,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.operation import Credentials
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 
 PATIENCE_S = 120.0
 ASYNC = ("--durability", "async")
@@ -326,7 +326,7 @@ def test_a_replica_that_lies_is_a_fault_and_the_rest_is_seen_as_it_is(six: Clust
         for number in range(10):
             (at / f"d{number}").mkdir()
     processes.stop(six, [2])
-    processes.start_and_wait(six, [2], ["--kind", "wrong-answers", *ASYNC], module="bench.malevolent")
+    processes.start_and_wait(six, [2], ["--kind", "wrong-answers", *ASYNC], module="qunfs.bench.malevolent")
     code, told = fsck(six)
     assert code == 4
     assert {fault["kind"] for fault in told["faults"]} == {"replica-contradicts"}

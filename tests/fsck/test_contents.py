@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from fuse_client.contents import ContentStore
+from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from tests.fsck.conftest import Bench

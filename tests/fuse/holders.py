@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 
-from fuse_client.journal import NAME, JournalFile
 from qunfs import cluster, mounts, processes
+from qunfs.fuse_client.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
 
 PATIENCE_S = 120.0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from fuse_client.mount import MountOptions, serve
+from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.namespace import RemoteQu, new_core

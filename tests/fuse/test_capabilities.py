@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from fuse_client.capabilities import Capabilities, Capability, held_by
+from qunfs.fuse_client.capabilities import Capabilities, Capability, held_by
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials

@@ -8,10 +8,10 @@ import pyfuse3
 import trio
 import trio.testing
 
-from fuse_client.contents import ContentStore
-from fuse_client.gathering import Gathering
-from fuse_client.operations import QunfsOperations
 from qunfs.delegation.holder import Mode
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.gathering import Gathering
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from fuse_client import contents
-from fuse_client.contents import ContentStore, is_marked, mark, unmark, write_all
+from qunfs.fuse_client import contents
+from qunfs.fuse_client.contents import ContentStore, is_marked, mark, unmark, write_all
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import refused
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from fuse_client.contents import read_all
+from qunfs.fuse_client.contents import read_all
 from tests.fuse.conftest import refused
 from tests.fuse.test_unreported import content_file
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from fuse_client.journal import NAME, JournalFile
+from qunfs.fuse_client.journal import NAME, JournalFile
 from qunfs.protocol.model.errors import LocalError
 
 SEALED = Path(__file__).with_name("journal-040ff6c-sealed").read_bytes()

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from fuse_client import file_io
-from fuse_client.contents import ContentStore, is_cut
-from fuse_client.operations import QunfsOperations
+from qunfs.fuse_client import file_io
+from qunfs.fuse_client.contents import ContentStore, is_cut
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT

@@ -2,8 +2,8 @@
 
 import pytest
 
-from fuse_client import name_cache as names_module
-from fuse_client.name_cache import ABSENT, PATIENCE_MIN, NameCache
+from qunfs.fuse_client import name_cache as names_module
+from qunfs.fuse_client.name_cache import ABSENT, PATIENCE_MIN, NameCache
 from qunfs.nfs.types import fattr3, ftype3, wcc_attr, wcc_data
 
 D = 77

@@ -4,8 +4,8 @@ import os
 import random
 from types import SimpleNamespace
 
-from fuse_client.contents import ContentStore
-from fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused

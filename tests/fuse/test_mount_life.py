@@ -13,7 +13,7 @@ import pyfuse3
 import pytest
 import trio
 
-from fuse_client.mount import MountOptions, _device_descriptors, serve
+from qunfs.fuse_client.mount import MountOptions, _device_descriptors, serve
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import is_mounted, refused

@@ -2,7 +2,7 @@
 
 import pytest
 
-from fuse_client.name_lookup import JUST_NOW_S, LastLookup
+from qunfs.fuse_client.name_lookup import JUST_NOW_S, LastLookup
 
 ASKED = 100.0
 

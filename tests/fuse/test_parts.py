@@ -9,9 +9,9 @@ import pyfuse3
 import pytest
 import trio
 
-from fuse_client.attributes import RELATIME_NS, AttributeCache, entry_attributes, relatime_due
-from fuse_client.errors import StatusError, errno_of, handler
-from fuse_client.name_cache import ABSENT, NameCache
+from qunfs.fuse_client.attributes import RELATIME_NS, AttributeCache, entry_attributes, relatime_due
+from qunfs.fuse_client.errors import StatusError, errno_of, handler
+from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.protocol.model.errors import LocalError
 

@@ -3,11 +3,11 @@
 from contextlib import closing
 from types import SimpleNamespace
 
-from fuse_client.attributes import AttributeCache
-from fuse_client.contents import ContentStore
-from fuse_client.file_io import FileIO
-from fuse_client.files import Files
-from fuse_client.name_cache import NameCache
+from qunfs.fuse_client.attributes import AttributeCache
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.file_io import FileIO
+from qunfs.fuse_client.files import Files
+from qunfs.fuse_client.name_cache import NameCache
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT

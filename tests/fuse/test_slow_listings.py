@@ -7,8 +7,8 @@ import pyfuse3
 import pytest
 import trio
 
-from fuse_client.contents import ContentStore
-from fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from fuse_client.contents import is_marked
+from qunfs.fuse_client.contents import is_marked
 from tests.fuse.conftest import Mount
 
 SET_NS = 2

@@ -8,7 +8,7 @@ import stat
 import subprocess
 import time
 
-from fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.credentials import CredentialCache
 from tests.fuse.conftest import as_user, in_child, refused
 
 ALICE, BOB = 61001, 61002

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from fuse_client.contents import ContentStore
-from fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from tests.fuse.namespace import new_core

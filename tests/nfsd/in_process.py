@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from fuse_client.contents import ContentStore
 from qunfs.driver.wall_clock import WALL
+from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd import nfs_updates
 from qunfs.nfsd.access import Access

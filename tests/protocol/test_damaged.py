@@ -11,7 +11,7 @@ from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.replica.state_machine import Replica
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.protocol import scripted
 from tests.protocol.scripted import RIGHTS, A, B, Scripted
 from tests.simulation.objects import SIMULATED

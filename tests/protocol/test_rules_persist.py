@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.replica.state_machine import Origin, Send
-from server.service import Service
+from qunfs.server.service import Service
 
 pytestmark = pytest.mark.pure
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
-from bench.system import temporary_replicas
 from qunfs import cluster, processes
+from qunfs.bench.system import temporary_replicas
 from qunfs.cluster.changing import add_client, remove_client, rotate_client
 from qunfs.cluster.signatures import Signatures
 from qunfs.driver.registers import open_registers
@@ -23,8 +23,8 @@ from qunfs.registers.messages import STORE
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.registers.variants import a_dissemination, self_timed_dissemination, u_dissemination, u_masking
-from server import service
-from server.disk_rows import DiskRows
+from qunfs.server import service
+from qunfs.server.disk_rows import DiskRows
 from tests.store.disks import disk
 
 WALL_NS = 1_800_000_000 * 10**9

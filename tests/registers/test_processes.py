@@ -11,9 +11,9 @@ from random import Random
 import pytest
 import trio
 
-from bench.counter_client import FIRST_COUNTER, increment_of
-from bench.system import temporary_replicas
 from qunfs import cluster, processes
+from qunfs.bench.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.system import temporary_replicas
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import Unsettled, open_registers
 from qunfs.objects import REGISTRY

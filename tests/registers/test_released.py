@@ -6,7 +6,7 @@ from pathlib import Path
 from qunfs.registers.records import key_of, new_record
 from qunfs.registers.table import Table, cost
 from qunfs.registers.variants import u_dissemination, u_masking
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.registers.liars import Keys
 
 

@@ -21,7 +21,7 @@ from qunfs.registers.rounds import Round
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table, cost
 from qunfs.registers.variants import a_masking, all_variants, self_timed_masking, u_dissemination, u_masking
-from server.registers import RegisterService
+from qunfs.server.registers import RegisterService
 from tests.registers.liars import Keys
 from tests.simulation.clock import WALL_ORIGIN_NS as NOW
 

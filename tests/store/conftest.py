@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.store.interface import MemoryRows
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.store.disks import disk
 
 AnyRows = MemoryRows | DiskRows

@@ -7,8 +7,8 @@ from typing import Any
 import msgpack
 
 from qunfs.protocol.store.interface import Difference, patched
-from server.disk_rows import DiskRows
-from server.lmdb_rows import Durability
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.lmdb_rows import Durability
 
 
 class KeptRows:

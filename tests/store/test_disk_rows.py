@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-import server.disk_rows
-import server.journal
+import qunfs.server.disk_rows
+import qunfs.server.journal
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.store.interface import MemoryRows
-from server.disk_rows import DiskRows
-from server.journal import Journal
-from server.lmdb_rows import LmdbRows
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.journal import Journal
+from qunfs.server.lmdb_rows import LmdbRows
 from tests.store.kept_rows import KeptRows
 from tests.store.test_lmdb_rows import run
 
@@ -373,7 +373,7 @@ def test_what_is_brought_to_the_disk_is_counted(tmp_path, durability, counted):
     try:
         assert rows.append(b"a record", 1)
         rows.apply([(b"key", b"value")])
-        assert not rows.append(b"another", server.disk_rows.ROWS_MAX)  # to be applied first
+        assert not rows.append(b"another", qunfs.server.disk_rows.ROWS_MAX)  # to be applied first
         assert rows.fsyncs == counted
     finally:
         rows.close()
@@ -384,8 +384,8 @@ def test_the_files_keep_their_size(tmp_path):
     for i in range(12_000):
         rows.put(b"%d" % (i % 3000), bytes(1000))
         rows.commit()
-        assert len(rows.recent) < server.disk_rows.ROWS_MAX + 1
-    assert (tmp_path / "journal").stat().st_size == server.journal.JOURNAL_BYTES
+        assert len(rows.recent) < qunfs.server.disk_rows.ROWS_MAX + 1
+    assert (tmp_path / "journal").stat().st_size == qunfs.server.journal.JOURNAL_BYTES
     rows.close()
     assert (tmp_path / "journal").stat().st_mode & 0o777 == 0o600
 
@@ -512,7 +512,7 @@ def test_a_log_of_another_release_is_refused_and_left_alone(tmp_path, accept_los
     path = tmp_path / "journal"
     identity = Journal(path, durable=True).identity
     with path.open("r+b") as file:
-        file.write(server.journal._header(b"qunfs journal 2\n", identity, path.stat().st_size))
+        file.write(qunfs.server.journal._header(b"qunfs journal 2\n", identity, path.stat().st_size))
     before = path.read_bytes()
     with pytest.raises(StorageError, match="another release of qunfs: go on with that one"):
         DiskRows(tmp_path, "sync", accept_loss=accept_loss)
@@ -530,9 +530,9 @@ def test_what_comes_before_a_gap_is_applied_before_the_log_goes(tmp_path, monkey
     assert rows.recovered() == [b"one"]
     assert not rows.append(b"two again", 0)
     if killed:
-        calls = iter([server.disk_rows._mark] if killed == "_mark" else [])
+        calls = iter([qunfs.server.disk_rows._mark] if killed == "_mark" else [])
         with monkeypatch.context() as patch:
-            patch.setattr(server.disk_rows, killed, lambda *journal: next(calls)(*journal))
+            patch.setattr(qunfs.server.disk_rows, killed, lambda *journal: next(calls)(*journal))
             with pytest.raises(StopIteration):
                 rows.apply([(b"one", b"1")])
         rows.close()

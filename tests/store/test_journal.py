@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import StorageError
-from server.journal import Journal, create_journal
+from qunfs.server.journal import Journal, create_journal
 
 SIZE = 4096 + 600
 RECORDS = (b"first", b"the second record", b"", b"fourth" * 5)

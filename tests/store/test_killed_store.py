@@ -10,7 +10,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, method
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.store.interface import MemoryRows, Rows
 from qunfs.protocol.store.versions import VersionStore
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.store.test_disk_rows import killed_at
 from tests.support.records import history_of, method_at, timestamp
 

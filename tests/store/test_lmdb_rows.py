@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import DataLost, StorageError
-from server.lmdb_rows import LmdbRows
+from qunfs.server.lmdb_rows import LmdbRows
 
 WRITER = """
 import sys
 from pathlib import Path
-from server.lmdb_rows import LmdbRows
+from qunfs.server.lmdb_rows import LmdbRows
 
 rows = LmdbRows(Path(sys.argv[1]), sys.argv[2])
 number = int(rows.get(b"number") or b"0")
@@ -28,7 +28,7 @@ FILLER = """
 import sys
 from pathlib import Path
 from qunfs.protocol.model.errors import DataLost, StorageError
-from server.lmdb_rows import LmdbRows
+from qunfs.server.lmdb_rows import LmdbRows
 
 rows = LmdbRows(Path(sys.argv[1]), sys.argv[2])
 number = 0

@@ -10,7 +10,7 @@ import pytest
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
 from qunfs.protocol.store.versions import VersionStore
-from server.store import ReplicaStore, open_store
+from qunfs.server.store import ReplicaStore, open_store
 from tests.support.records import history_of, timestamp
 
 GENESIS = {1: {b"mode": b"0755"}}
@@ -21,7 +21,7 @@ KILLED = """
 import os, signal, sys
 from pathlib import Path
 from test_open_store import GENESIS, fill
-from server.store import open_store
+from qunfs.server.store import open_store
 
 store = open_store(Path(sys.argv[1]), GENESIS, sys.argv[2])
 fill(store)
@@ -147,9 +147,8 @@ def test_two_processes_cannot_have_the_same_data(data):
     store = open_store(data, GENESIS)
     with pytest.raises(StorageError, match="in use by another server process"):
         open_store(data, GENESIS)
-    script = (
-        "import sys; from pathlib import Path; from server.store import open_store; open_store(Path(sys.argv[1]), {})"
-    )
+    script = "import sys; from pathlib import Path; from qunfs.server.store import open_store; "
+"open_store(Path(sys.argv[1]), {})"
     command = [sys.executable, "-c", script, str(data)]
     other = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
     assert "in use by another server process" in other.stderr

@@ -12,8 +12,8 @@ from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, Kind, parse_candidate_untrusted
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from server.disk_rows import DiskRows
-from server.store import open_store
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.store import open_store
 from tests.protocol import scripted
 from tests.protocol.scripted import Scripted
 from tests.store.test_disk_rows import killed_at

@@ -7,9 +7,9 @@ import pytest
 
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import StorageError
-from server.disk_rows import DiskRows
-from server.lmdb_rows import RESERVE_BYTES
-from server.store import open_store
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.lmdb_rows import RESERVE_BYTES
+from qunfs.server.store import open_store
 from tests.store.disks import disk, fill, fill_inodes
 
 KEY, VALUE = b"%06d", bytes(300)

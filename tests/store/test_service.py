@@ -11,7 +11,7 @@ import pytest
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.replica.state_machine import Origin, Send
-from server.service import REPLY_BYTES_AT_ONCE, Service
+from qunfs.server.service import REPLY_BYTES_AT_ONCE, Service
 
 pytestmark = pytest.mark.pure
 ORIGIN = Origin(False, 1, 1)

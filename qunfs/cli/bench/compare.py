@@ -45,12 +45,12 @@ def compare(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench.comparing import FULL, QUICK, Comparison, Progress
-    from bench.drawing import require_matplotlib
-    from bench.measuring.document import document, save
-    from bench.plots import plot
-    from bench.report import page
-    from bench.system import interruptible
+    from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
+    from qunfs.bench.drawing import require_matplotlib
+    from qunfs.bench.measuring.document import document, save
+    from qunfs.bench.plots import plot
+    from qunfs.bench.report import page
+    from qunfs.bench.system import interruptible
     from qunfs.cli.bench.output import sink
 
     require_matplotlib()
@@ -88,8 +88,8 @@ def in_a_line(one: Figures) -> str:
 
 
 def _print(records: dict[str, list[dict[str, Any]]], faults: Numbers) -> None:
-    from bench import paper
-    from bench.comparing import lost, rows
+    from qunfs.bench import paper
+    from qunfs.bench.comparing import lost, rows
 
     out = console()
     levels = rows(records, faults)

@@ -24,8 +24,8 @@ from qunfs.cli.bench.output import COMMON, Column, Figures, View, field, sink, s
 from qunfs.cli.options import Durability, DurabilityOption
 
 if TYPE_CHECKING:
-    from bench.counter import Load
-    from bench.measuring.runs import Timing
+    from qunfs.bench.counter import Load
+    from qunfs.bench.measuring.runs import Timing
 
 
 class CounterOperation(StrEnum):
@@ -79,10 +79,10 @@ def counter(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench.counter import Load
-    from bench.measuring.document import document
-    from bench.measuring.runs import Timing
-    from bench.system import interruptible
+    from qunfs.bench.counter import Load
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.system import interruptible
 
     if details and operation is not CounterOperation.INCREMENT:
         raise typer.BadParameter("--details is about increments: leave out --operation")
@@ -118,11 +118,11 @@ def _level(
     view: "View",
 ) -> list[dict[str, Any]]:
     """The records of one level of faults."""
-    from bench.baselines.pbft.runner import temporary_group
-    from bench.beside_pbft import in_turns
-    from bench.counter import measure, peak, tell_of
-    from bench.replicas import observed
-    from bench.system import temporary_replicas
+    from qunfs.bench.baselines.pbft.runner import temporary_group
+    from qunfs.bench.beside_pbft import in_turns
+    from qunfs.bench.counter import measure, peak, tell_of
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.system import temporary_replicas
 
     turns = []
     with (
@@ -156,8 +156,8 @@ def _details(
     view: View,
 ) -> list[dict[str, Any]]:
     """The records of all variants at one level of faults."""
-    from bench.ablation import level
-    from bench.counter import tell_of
+    from qunfs.bench.ablation import level
+    from qunfs.bench.counter import tell_of
 
     def on_record(one: dict[str, Any]) -> None:
         view.done(f"{one['variant']}: {tell_of(one)}")

@@ -46,12 +46,12 @@ def creates(
 
     Exit codes: 0 measured and the counts are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench.creates import Creates
-    from bench.measuring.document import document
-    from bench.measuring.runs import Timing
-    from bench.mounted import try_options, variants_of
-    from bench.replicas import observed
-    from bench.system import interruptible, temporary_replicas
+    from qunfs.bench.creates import Creates
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.mounted import try_options, variants_of
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.system import interruptible, temporary_replicas
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
     with interruptible(), sink(json_to, plot_to) as out, View() as view:

@@ -21,7 +21,7 @@ from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from bench.postmark import Progress
+    from qunfs.bench.postmark import Progress
 
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
@@ -77,8 +77,8 @@ def postmark(
     _refuse_contradictions(context, plain, direct)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
-    from bench.measuring.document import document
-    from bench.system import interruptible
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.system import interruptible
 
     given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
@@ -112,8 +112,8 @@ def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: b
 
 
 def _direct(b: int, durability: Durability, place: Path | None, view: View, given: dict[str, Any]) -> dict[str, Any]:
-    from bench.service import direct_postmark
-    from bench.system import temporary_replicas
+    from qunfs.bench.service import direct_postmark
+    from qunfs.bench.system import temporary_replicas
 
     files, transactions = given["size"]
     with temporary_replicas(b, durability.value, place, view.of(b)) as system:
@@ -138,10 +138,10 @@ def _through_fuse(
     The passthrough believes attributes at an open as long as the kernel does, which is what ``nocto`` means: beside
     it both kinds of mount are measured, unless ``also`` names other options.
     """
-    from bench import mounted
-    from bench.postmark_floor import NOCTO, in_turns
-    from bench.replicas import observed
-    from bench.system import temporary_system
+    from qunfs.bench import mounted
+    from qunfs.bench.postmark_floor import NOCTO, in_turns
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.system import temporary_system
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout}"
@@ -167,7 +167,7 @@ def _through_fuse(
 def _in_directory(directory: Path, view: View, given: dict[str, Any]) -> dict[str, Any]:
     import tempfile
 
-    from bench import mounted
+    from qunfs.bench import mounted
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     try:

@@ -26,9 +26,9 @@ def report(
 
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench.measuring.document import read_all
-    from bench.report import page_of
-    from bench.system import interruptible
+    from qunfs.bench.measuring.document import read_all
+    from qunfs.bench.report import page_of
+    from qunfs.bench.system import interruptible
 
     with interruptible():  # plots are drawn in a temporary directory
         write(directory / "report.html" if out is None else out, page_of(read_all(directory)))

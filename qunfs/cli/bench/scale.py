@@ -70,10 +70,10 @@ def scale(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench import scale as workload
-    from bench.measuring.document import document
-    from bench.measuring.runs import Timing
-    from bench.system import interruptible
+    from qunfs.bench import scale as workload
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.system import interruptible
 
     chosen = what or list(What)
     if sizes and len(chosen) > 1:
@@ -93,9 +93,9 @@ def _measure(
     what: What, size: int, b: int, count: int, timing: Any, durability: Durability, place: PlaceOption, view: View
 ) -> dict[str, Any]:
     """One size, on a cluster of its own: what was there before must not count."""
-    from bench import scale as workload
-    from bench.replicas import observed
-    from bench.system import temporary_replicas
+    from qunfs.bench import scale as workload
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.system import temporary_replicas
 
     with temporary_replicas(b, durability.value, place, view.of(b), clients=16) as system:
         view.step(f"{size} {what}")

@@ -52,12 +52,12 @@ def work(
 
     Exit codes: 0 measured and the results are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from bench.measuring.document import document
-    from bench.mounted import try_options, variants_of
-    from bench.replicas import observed
-    from bench.system import interruptible, temporary_directory, temporary_replicas
-    from bench.work import turns
-    from bench.work.steps import Job
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.mounted import try_options, variants_of
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
+    from qunfs.bench.work import turns
+    from qunfs.bench.work.steps import Job
 
     names = _names(steps)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
@@ -83,7 +83,7 @@ def work(
 
 def _names(text: str | None) -> Sequence[str]:
     """The steps that --steps names.  Raises typer.BadParameter."""
-    from bench.work.steps import NAMES
+    from qunfs.bench.work.steps import NAMES
 
     names = NAMES if text is None else [name.strip() for name in text.split(",")]
     for name in names:

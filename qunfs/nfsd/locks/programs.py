@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from fuse_client.errors import StatusError, check
+from qunfs.fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant, require_any

@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.measuring import document
-from bench.measuring.document import CONFIGURATION, MEASURED
+from qunfs.bench.measuring import document
+from qunfs.bench.measuring.document import CONFIGURATION, MEASURED
 from qunfs.protocol.model.errors import LocalError
 
 ROOT = Path(__file__).parents[3]

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from bench.measuring.document import complaints
-from bench.system import processes_of
-from bench.work.steps import NAMES
 from qunfs import mounts
+from qunfs.bench.measuring.document import complaints
+from qunfs.bench.system import processes_of
+from qunfs.bench.work.steps import NAMES
 
 PATIENCE_S = 300.0
 """When a test gives up; nothing here is expected to take a tenth of it."""
@@ -226,8 +226,8 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
 
 
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    from bench import comparing
-    from bench.measuring.runs import Timing
+    from qunfs.bench import comparing
+    from qunfs.bench.measuring.runs import Timing
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from bench.measuring.document import complaints
-from bench.nfs_server import contestants
-from bench.system import processes_of
 from qunfs import mounts
+from qunfs.bench.measuring.document import complaints
+from qunfs.bench.nfs_server import contestants
+from qunfs.bench.system import processes_of
 from qunfs.cli import main as program
 from qunfs.processes import arguments_of
 from tests.nfsd import guest_image

@@ -1,7 +1,7 @@
 import pytest
 import typer
 
-from bench.attack_table import rows
+from qunfs.bench.attack_table import rows
 from qunfs.cli.bench import attack, options
 from qunfs.cli.bench.options import Numbers
 

@@ -8,7 +8,7 @@ from qunfs.registers.rounds import Round
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.registers.variants import Variant
-from server.registers import RegisterService
+from qunfs.server.registers import RegisterService
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 

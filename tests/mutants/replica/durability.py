@@ -1,7 +1,7 @@
 """Broken durability: replies leave a server before the commit."""
 
-from server import service
-from server.service import Service
+from qunfs.server import service
+from qunfs.server.service import Service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from fuse_client.contents import ContentStore
+from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.exports import Exports, parse_line

@@ -18,7 +18,7 @@ import msgpack
 
 from qunfs.protocol.history import Kind
 from qunfs.protocol.messages import Status
-from server.disk_rows import DiskRows
+from qunfs.server.disk_rows import DiskRows
 from tests.protocol import scripted
 
 BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, FRESH = range(60, 68)

@@ -1,0 +1,155 @@
+"""A client that attacks with valid keys: ``python -m qunfs.bench.malevolent_client DIR --client NAME --kind KIND``.
+
+It attacks only clusters that have been made for that (:func:`may_be_attacked`), on this machine's loopback whatever
+their file says, at a bounded rate and for a bounded time.
+"""
+
+import argparse
+import json
+import os
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from qunfs import cluster
+from qunfs.bench.attacks import KINDS, Attack
+from qunfs.bench.counter_client import FIRST_COUNTER
+from qunfs.cluster import Cluster
+from qunfs.net.connection import Connection, send_each
+from qunfs.net.reactor import Reactor
+from qunfs.net.stopping import Stopping
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.errors import LocalError, QunfsError
+
+LOOPBACK: Final = "127.0.0.1"
+PERMISSION: Final = "may-be-attacked"
+"""The file in a cluster's directory without which nobody attacks it."""
+RATE_MAX: Final = 1000.0
+SECONDS_MAX: Final = 600.0
+PATIENCE_S: Final = 0.1
+"""How long a round may go unanswered before the next."""
+REDIAL_S: Final = 0.25
+START_S: Final = 10.0
+"""How long it may take to reach a quorum at first."""
+
+
+def may_be_attacked(made: Cluster) -> None:
+    """Allow attacks on a cluster, which holds nothing that anybody needs."""
+    (made.directory / PERMISSION).touch()
+
+
+class MalevolentClient:
+    """Carries an attack's messages over real connections."""
+
+    def __init__(self, loaded: Cluster, name: str, attack: Attack) -> None:
+        self._cluster, self._attack = loaded, attack
+        self.reactor = Reactor(self, loaded.client_tls(name), loaded.peers)
+        self._connections: dict[int, Connection] = {}
+        self._redial: dict[int, float] = dict.fromkeys(range(loaded.n), 0.0)
+        """When to call the servers again that are not connected."""
+        self.rounds = self.sent = 0
+
+    # ---- what the reactor tells
+
+    def on_connected(self, connection: Connection) -> None:
+        """A server has been reached."""
+        self._connections[connection.peer.index] = connection
+
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        """Replies of servers."""
+        for connection, payload in batch:
+            self._attack.receive(connection.peer.index, payload)
+
+    def on_closed(self, connection: Connection, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
+        """A server has had enough."""
+        self._connections.pop(connection.peer.index, None)
+        self._redial[connection.peer.index] = time.monotonic() + REDIAL_S
+
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
+        """A server does not answer."""
+        self._redial[peer.index] = time.monotonic() + REDIAL_S
+
+    # ---- the attack
+
+    def run(self, stopping: Stopping, rate: float, seconds: float) -> None:
+        """So many rounds a second at most, until told to stop or the time is over.  Raises LocalError."""
+        self._connect(stopping)
+        print(json.dumps({"ready": True}), flush=True)
+        end, last = time.monotonic() + seconds, 0.0
+        while stopping.signal is None and (now := time.monotonic()) < end:
+            self._dial(now)
+            next_at = last + 1 / rate
+            if self._attack.awaits_replies and not self._attack.is_answered():
+                next_at = max(next_at, last + PATIENCE_S)
+            if now < next_at:
+                self.reactor.poll(min(next_at, end) - now)
+                continue
+            last = now
+            self._strike()
+            self.reactor.poll(0)
+
+    def _strike(self) -> None:
+        self._attack.wall_ns = time.time_ns()
+        out = self._attack.round()
+        send_each(self._connections, out)
+        self.rounds += 1
+        self.sent += len(out)
+
+    def _connect(self, stopping: Stopping) -> None:
+        end = time.monotonic() + START_S
+        while len(self._connections) < self._cluster.quorums.q and stopping.signal is None:
+            now = time.monotonic()
+            if now > end:
+                raise LocalError(f"{self._cluster.directory}: no quorum of replicas runs here; start them first")
+            self._dial(now)
+            self.reactor.poll(REDIAL_S)
+
+    def _dial(self, now: float) -> None:
+        for server, at in list(self._redial.items()):
+            if at <= now:
+                del self._redial[server]
+                port, directory = self._cluster.servers[server].port, self._cluster.local_directory(server)
+                self.reactor.dial(Peer("server", server), LOOPBACK, port, directory)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Attack until the time is over or SIGTERM comes; the exit code.  The last line says what was done, as JSON."""
+    parser = argparse.ArgumentParser(
+        prog="python -m qunfs.bench.malevolent_client",
+        description="Attack one counter of a cluster that was made to be attacked, as a client with valid keys.",
+        epilog="`qunfs bench attack` makes such clusters, and starts this. Kinds: "
+        + " ".join(f"{name}: {str(kind.__doc__).rstrip()}" for name, kind in KINDS.items()),
+    )
+    parser.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory")
+    parser.add_argument("--client", required=True, metavar="NAME", help="whose keys to use")
+    parser.add_argument("--kind", choices=KINDS, required=True, help="how it attacks")
+    parser.add_argument("--target", type=int, default=FIRST_COUNTER, metavar="ID", help="the counter")
+    parser.add_argument("--rate", type=float, metavar="N", help="rounds a second at most; by default as suits the kind")
+    parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="when it stops by itself (10)")
+    given = parser.parse_args(arguments)
+    rate = KINDS[given.kind].rounds_per_s if given.rate is None else given.rate
+    if not 0 < rate <= RATE_MAX or not 0 < given.seconds <= SECONDS_MAX:
+        parser.error(f"give a --rate of at most {RATE_MAX:.0f} and --seconds of at most {SECONDS_MAX:.0f}")
+    try:
+        loaded = cluster.load(given.directory)
+        if not (loaded.directory / PERMISSION).exists():
+            raise LocalError(f"{loaded.directory}: not made to be attacked; run: qunfs bench attack")
+        chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
+        attack = KINDS[given.kind](loaded.client(given.client).index, loaded.quorums, given.target, chance)
+        made = MalevolentClient(loaded, given.client, attack)
+        stopping = Stopping()
+        stopping.listen()
+        with stopping.waking(made.reactor):
+            made.run(stopping, rate, given.seconds)
+    except QunfsError as error:
+        print(f"qunfs: {error}", file=sys.stderr)
+        return 1
+    print(json.dumps({"rounds": made.rounds, "sent": made.sent, "accepted": attack.accepted}), flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

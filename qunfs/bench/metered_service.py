@@ -1,0 +1,83 @@
+"""The metadata service as benchmarks use it, and what its use costs."""
+
+import os
+import secrets
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from qunfs.bench.measuring import closed_loop
+from qunfs.bench.measuring.document import Figures
+from qunfs.bench.measuring.processor import rss_bytes
+from qunfs.bench.measuring.runs import Look, Window, look
+from qunfs.bench.replicas import ask_all
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.processes import replica_pid
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
+
+WARM_UP: Final = 0.1
+"""Share of the operations of a part that come before it and are not measured."""
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """What the process does: ``work`` is nfs, postmark, mkdir or names; the numbers are what that takes."""
+
+    cluster: str
+    client: str
+    work: str
+    count: int = 0
+    files: int = 0
+    transactions: int = 0
+    directory: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Start:
+    """The beginning of a part."""
+
+    look: Look
+    cpu_s: float
+    counters: dict[str, int]
+
+
+class Bench:
+    """A service, and what its use costs."""
+
+    def __init__(self, loaded: Cluster, core: QuClient, task: Task) -> None:
+        self.core, self.task = core, task
+        self.n, self.q = loaded.n, loaded.quorums.q
+        self.service = MetadataService(core, loaded.n, secrets.randbits)
+        self.credentials: Final = Credentials(os.getuid(), os.getgid())
+        self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]
+
+    async def begin(self) -> _Start:
+        """A part begins."""
+        told = await ask_all(self.core, self.n)
+        now = look(self._pids, told, [os.getppid()])
+        return _Start(now, time.process_time(), self.core.statistics())
+
+    async def end(self, start: _Start, latencies_ns: Sequence[int]) -> Figures:
+        """A part has ended: its figures, the questions how the replicas are left out."""
+        cpu_s = time.process_time() - start.cpu_s
+        counters = self.core.statistics()
+        grown = {name: value - start.counters.get(name, 0) for name, value in counters.items()}
+        window = Window(self.n, self.q, start.look)
+        after = look(self._pids, await ask_all(self.core, self.n), [os.getppid()])
+        return window.figures(after, latencies_ns, None, cpu_s, rss_bytes(os.getpid()) / 1e6, grown)
+
+
+def step(text: str) -> None:
+    """Say how far it is."""
+    closed_loop.say({"step": text})
+
+
+def sound(status: nfsstat3, what: str) -> None:
+    """Raises LocalError unless a procedure did what it was asked."""
+    if status is not nfsstat3.NFS3_OK:
+        raise LocalError(f"{what} was answered with {status.name}")

@@ -1,0 +1,65 @@
+"""A client process: ``python -m qunfs.bench.nfs_server.client DIR``, told its number.
+
+Starting many of them takes longer than a run, so each serves all runs.  A run is three messages: a :class:`Job`, a
+schedule, and the question what it has left in the directory.
+"""
+
+import contextlib
+import sys
+from collections.abc import AsyncIterator
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from qunfs.bench.measuring import closed_loop
+from qunfs.bench.measuring.closed_loop import STUCK_S, Recorder, Schedule, say
+from qunfs.bench.nfs_server.over_fuse import OverFuse
+from qunfs.bench.nfs_server.over_nfs import Address, OverNfs
+from qunfs.bench.nfs_server.workloads import Directory, Worker
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """An operation in a ``directory`` below ``top``, which is an export if there is an address, or else a mount."""
+
+    address: Address | None
+    top: str
+    directory: str
+    operation: str
+    files: int
+
+
+def opened(address: Address | None, top: str) -> contextlib.closing[Directory]:
+    """The top of an export or a mount."""
+    return contextlib.closing(OverNfs(Address(*address), top) if address else OverFuse(top))
+
+
+async def run(task: dict[str, Any]) -> None:
+    """Be ready, and run what comes."""
+    say({"ready": True})
+    messages = closed_loop.messages()
+    async for message in messages:
+        worker = await _work(Job(**message), task["number"], messages)
+        say({"result": {"sizes": worker.sizes, "updates": worker.updates}})
+
+
+async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) -> Worker:
+    with opened(job.address, job.top) as directory:
+        for name in job.directory.split("/"):
+            directory.enter(name)
+        worker = Worker(directory, number, job.files)
+        once = worker.prepare(job.operation)
+        say({"result": "prepared"})
+
+        async def operation() -> None:  # it blocks: this is the process's only loop
+            once()
+
+        schedule = Schedule(**await anext(messages))
+        recorder = Recorder(schedule, dict, lambda done: say({"done": done}), counts_first=True)
+        await closed_loop.run_loops([operation], schedule, recorder, STUCK_S)
+        say({"report": asdict(recorder.report())})
+        await anext(messages)
+    return worker
+
+
+if __name__ == "__main__":
+    sys.exit(closed_loop.main(run))

@@ -1,0 +1,52 @@
+"""A client process that works at MetadataService: ``python -m qunfs.bench.service_client DIR``, told its task in JSON.
+
+It is alone, so it measures itself, the replicas and the machine before and after each part.
+"""
+
+import sys
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+from qunfs import cluster, garbage_collection
+from qunfs.bench.measuring import closed_loop
+from qunfs.bench.measuring.document import Figures
+from qunfs.bench.metered_service import Bench, Task, sound
+from qunfs.driver.client import open_client
+from qunfs.objects import REGISTRY
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
+
+
+async def run(fields: dict[str, Any]) -> None:
+    """Do the task and say what it cost."""
+    task = Task(**fields)
+    loaded = cluster.load(Path(task.cluster))
+    async with open_client(loaded, task.client, REGISTRY) as core:
+        bench = Bench(loaded, core, task)
+        sound((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
+        garbage_collection.collect_rarely()
+        closed_loop.say({"result": await work_of(task)(bench)})
+
+
+def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
+    """What is done for a task."""
+    from qunfs.bench import direct_postmark, directory_growth, nfs_parts
+
+    works: dict[str, Callable[[Bench], Awaitable[Figures]]] = {
+        "nfs": nfs_parts.run_parts,
+        "postmark": direct_postmark.run_postmark,
+        "mkdir": directory_growth.make_directory,
+        "names": directory_growth.run_creations,
+    }
+    return works[task.work]
+
+
+def main() -> int:
+    """Be a client process."""
+    return closed_loop.main(run)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

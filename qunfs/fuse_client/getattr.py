@@ -1,0 +1,71 @@
+"""GETATTR: an object's attributes, from the cache or the service, and the form in which the kernel gets them.
+
+``asked`` is always the time at which a request was sent to the service.  Time-outs count from then.
+"""
+
+import errno
+
+import pyfuse3
+
+from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.errors import GONE
+from qunfs.fuse_client.files import Files, OpenFile
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.protocol.model.operation import Credentials
+
+
+class AttributeReader:
+    """Finds attributes for every request that answers with them."""
+
+    def __init__(self, service: MetadataService, files: Files, entry_timeout: float) -> None:
+        self._service = service
+        self._files = files
+        self._entry_timeout = entry_timeout
+        self._cache = files.cache
+
+    async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
+        """Attributes of an object, not older than the attribute time-out, and when they were asked for."""
+        file = self._files.find(inode)
+        if file is not None and file.removed:
+            return file.known, self._cache.now()
+        removed = self._files.removed_directory(inode)
+        if removed is not None:
+            return removed, self._cache.now()
+        cached = self._cache.fresh(inode)
+        if cached is not None:
+            return cached
+        asked = self._cache.now()
+        result = await self._service.getattr(credentials, inode)
+        if file is not None and self.is_removed(file, result.status):
+            return file.known, asked
+        self._files.check_itself(result.status, inode)
+        return self.learn(result.obj_attributes, asked), asked
+
+    def entry(self, attributes: fattr3, asked: float, bound: float | None = None) -> pyfuse3.EntryAttributes:
+        """The kernel's entry for an object, with local changes applied and with what is left of both time-outs.
+
+        ``asked``: when the attributes were asked for; ``bound``: when the name was, if not at the same time.
+        """
+        self._files.longer.discard(attributes.fileid)
+        seen = self._files.seen_here(attributes)
+        entry_timeout = (asked if bound is None else bound) + self._entry_timeout - self._cache.now()
+        return entry_attributes(seen, self._cache.left(asked), entry_timeout if entry_timeout > 0.0 else 0.0)
+
+    def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
+        """Cache and return the attributes that came with a reply; raises ESTALE if there were none."""
+        if attributes is None:
+            raise pyfuse3.FUSEError(errno.ESTALE)
+        self._files.learn(attributes, asked)
+        return attributes
+
+    def newest(self, attributes: fattr3, asked: float) -> tuple[fattr3, float]:
+        """The cached attributes of the same object if they are fresh, otherwise the given ones."""
+        cached = self._cache.fresh(attributes.fileid)
+        return (attributes, asked) if cached is None else cached
+
+    def is_removed(self, file: OpenFile, status: nfsstat3) -> bool:
+        """Whether an open file was removed; records it if the status shows that another mount has done so."""
+        if status in GONE and file.handles:
+            self._files.removed_elsewhere(file)
+        return file.removed

@@ -1,0 +1,169 @@
+"""LOOKUP: where a name becomes an object, from the name cache if that is safe, otherwise from the service."""
+
+import logging
+import os
+from collections.abc import Callable
+from typing import Final
+
+import pyfuse3
+
+from qunfs.fuse_client.cache_updates import void_in_kernel
+from qunfs.fuse_client.creating import flags_of_creation
+from qunfs.fuse_client.credentials import SUPERUSER
+from qunfs.fuse_client.directories import Directories
+from qunfs.fuse_client.errors import StatusError, handler
+from qunfs.fuse_client.files import Files
+from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.name_cache import ABSENT
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import is_directory
+from qunfs.objects.permissions import SEARCH, WRITE, granted
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+JUST_NOW_S: Final = 0.01
+"""An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
+
+_CONCLUSIVE: Final = (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
+"""The statuses of a LOOKUP that tell whether the name exists."""
+
+
+class LastLookup:
+    """The latest LOOKUP or GETATTR that went to the service.  An open that follows at once reuses its attributes."""
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self._now = now
+        self._last = (0, 0, 0.0)
+
+    def record(self, inode: int, pid: int, asked: float) -> None:
+        """The attributes of an object were fetched for a process."""
+        self._last = (inode, pid, asked)
+
+    def was_just_now(self, inode: int, pid: int) -> bool:
+        """Whether that request was most likely part of the open(2) that arrives now.
+
+        An open begins with a LOOKUP or, if the kernel knows the name, with the GETATTR of its permission check.
+        If the guess is wrong, the process sees attributes that are at most JUST_NOW_S old.
+        """
+        last_inode, last_pid, asked = self._last
+        return inode == last_inode and pid == last_pid and self._now() - asked < JUST_NOW_S
+
+
+class NameLookup:
+    """Finds the object that a name in a directory is bound to."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        files: Files,
+        directories: Directories,
+        attributes: AttributeReader,
+        last_lookup: LastLookup,
+        *,
+        entry_timeout: float,
+        revalidate: bool,
+    ) -> None:
+        self._service = service
+        self._files = files
+        self._directories = directories
+        self._attributes = attributes
+        self._last_lookup = last_lookup
+        self._entry_timeout = entry_timeout
+        self._revalidate = revalidate
+        self._cache = files.cache
+        self._names = files.names
+        self._own = Credentials(os.geteuid(), os.getegid())
+
+    def from_cache(
+        self, parent: int, name: bytes, credentials: Credentials, thread: int
+    ) -> pyfuse3.EntryAttributes | None:
+        """The cached answer, or None if the service must be asked; raises StatusError if the name is absent.
+
+        The kernel compares owners without refreshing attributes first.  So expired attributes are not used where they
+        could make it refuse something that the service would allow by now.
+        """
+        found = self._names.known(parent, name)
+        if found is None or len(name) > NAME_MAX:
+            return None
+        if found.object == ABSENT:
+            if not self._may_answer_absent(parent, name, credentials, thread):
+                return None
+            raise StatusError(nfsstat3.NFS3ERR_NOENT)
+        held = self._cache.newest(found.object)
+        if held is None:
+            return None
+        attributes, asked = held
+        if self._cache.left(asked) <= 0 and (found.sticky or not _owns(credentials, attributes)):
+            return None
+        return self._attributes.entry(attributes, asked, found.asked)
+
+    async def from_service(
+        self, parent: int, name: bytes, credentials: Credentials, thread: int
+    ) -> pyfuse3.EntryAttributes:
+        """Send a LOOKUP and cache what it finds; raises StatusError if it fails."""
+        asked = self._cache.now()
+        result = await self._service.lookup(credentials, parent, name)
+        self._files.learn(result.dir_attributes, asked)
+        if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
+            self._names.found(result.dir_attributes, [(name, result.object)], asked)
+        if result.status == nfsstat3.NFS3ERR_NOENT:
+            if not self._revalidate or self._creation_flags(parent, credentials, thread):
+                await self._directories.found_nothing(parent, credentials)
+            raise StatusError(result.status)
+        if result.status == nfsstat3.NFS3ERR_IO:
+            log.error("directory %x: %r names an object that is not there: run qunfs fsck", parent, name)
+        self._files.check(result.status, parent)
+        self._last_lookup.record(result.object, thread, asked)
+        return self._attributes.entry(self._attributes.learn(result.obj_attributes, asked), asked)
+
+    @handler
+    async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
+        """The subdirectory last seen at a name, if any, for the kernel to keep after an inconclusive lookup.
+
+        On an error the kernel would drop the name for all users and detach whatever is mounted below it.  So it gets an
+        entry that expires at once, and is made to check the parent's permissions again and refuse the caller itself.
+        """
+        obj = self._names.object_at(parent, name)
+        if obj is None or not is_directory(obj):
+            return None
+        try:
+            attributes, asked = await self._attributes.get(obj, self._own)
+        except (StatusError, OperationRefused):
+            return None
+        void_in_kernel(parent)
+        return self._attributes.entry(attributes, asked, asked - self._entry_timeout)
+
+    def _may_answer_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
+        """Whether a name that is cached as absent may be reported so without asking the service.
+
+        Another mount may have created it since, so it is looked up again unless a CREATE follows.  That finds out
+        anyway: an exclusive one fails as it must, and after any other the kernel repeats the lookup and opens the file.
+        The kernel retries only once, which may not be enough for names that come and go.  So without O_EXCL, a name
+        that this mount has seen before is looked up.
+        """
+        if not self._revalidate:
+            return True
+        flags = self._creation_flags(parent, credentials, thread)
+        return bool(flags & os.O_EXCL) or (flags != 0 and self._names.hint(parent, name) is None)
+
+    def _creation_flags(self, directory: int, credentials: Credentials, thread: int) -> int:
+        """The flags of the open(2) that will send a CREATE if this LOOKUP finds nothing; 0 if none will follow.
+
+        If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.  So the
+        directory's mode must allow creating, even for the superuser, who may lack the capability to override it.
+        """
+        held = self._cache.fresh(directory)
+        if held is None:
+            return 0
+        mode, needed = granted(held[0].mode, held[0].uid, held[0].gid, credentials), WRITE | SEARCH
+        return flags_of_creation(thread) if mode & needed == needed else 0
+
+
+def _owns(credentials: Credentials, attributes: fattr3) -> bool:
+    """Whether the caller is the superuser, or owns the object and belongs to its group."""
+    own_groups = (credentials.gid, *credentials.groups)
+    return credentials.uid == SUPERUSER.uid or (credentials.uid == attributes.uid and attributes.gid in own_groups)

@@ -1,0 +1,349 @@
+"""The file system that pyfuse3 serves: one handler for each FUSE request.
+
+The handlers pass the work on:
+
+* ``name_lookup``: a name becomes an object
+* ``namespace_updates``: names are created, removed and renamed
+* ``getattr``, ``setattr``, ``xattrs``: attributes
+* ``readdir``: listings
+* ``file_io``: contents
+* ``gathering``: updates that reach the replicas later
+
+Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
+attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
+request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
+"""
+
+import errno
+import os
+from collections.abc import Sequence
+from contextlib import nullcontext
+from itertools import count
+from typing import Any, Final
+
+import pyfuse3
+import trio
+
+from qunfs.fuse_client import xattr_flags
+from qunfs.fuse_client.attributes import AttributeCache
+from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
+from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.directories import Directories, OpenDirectory
+from qunfs.fuse_client.errors import handler, prompt_handler
+from qunfs.fuse_client.file_io import FileIO
+from qunfs.fuse_client.files import Files, Handle
+from qunfs.fuse_client.gathering import Gathering
+from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.interrupts import interruptible
+from qunfs.fuse_client.name_cache import NameCache
+from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
+from qunfs.fuse_client.namespace_updates import NamespaceUpdates
+from qunfs.fuse_client.readdir import DirectoryReader
+from qunfs.fuse_client.setattr import AttributeWriter
+from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.codes import NAME_MAX
+
+_INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
+"""Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
+
+
+class QunfsOperations(pyfuse3.Operations):
+    """The request handlers of one mount, and the numbers by which the kernel knows open files and directories."""
+
+    supports_dot_lookup = True
+    enable_writeback_cache = False  # sizes and times must be known here at every write
+
+    def __init__(
+        self,
+        service: MetadataService,
+        contents: ContentStore,
+        *,
+        attr_timeout: float = 1.0,
+        entry_timeout: float = 1.0,
+        revalidate: bool = True,
+        gathering: Gathering | None = None,
+    ) -> None:
+        """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
+        super().__init__()
+        self._service = service
+        self._contents = contents
+        self._gathering = gathering or Gathering()
+        self._handles: dict[int, Handle] = {}
+        self._listings: dict[int, OpenDirectory] = {}
+        self._numbers = count(1)
+        self.started: Final = trio.Event()
+        """Set when the kernel has begun to talk to the file system."""
+
+        self._credentials = credentials = CredentialCache()
+        self._capabilities = Capabilities(service)
+        self._cache = AttributeCache(attr_timeout)
+        names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
+        self._files = files = Files(contents, self._cache, names, gathering=self._gathering)
+        self._directories = directories = Directories(service, files, names)
+        self._last_lookup = LastLookup(self._cache.now)
+        caches = CacheUpdates(files, directories)
+
+        self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
+        self._attributes = attributes = AttributeReader(service, files, entry_timeout)
+        self._attribute_writer = AttributeWriter(
+            service, files, credentials, attributes, caches, self._io, self._handles
+        )
+        self._name_lookup = NameLookup(
+            service,
+            files,
+            directories,
+            attributes,
+            self._last_lookup,
+            entry_timeout=entry_timeout,
+            revalidate=revalidate,
+        )
+        self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches)
+        self._directory_reader = DirectoryReader(directories, attributes, self._capabilities)
+        self._xattrs = ExtendedAttributes(service, files, credentials, caches)
+
+    def init(self) -> None:
+        self.started.set()
+
+    async def close(self) -> None:
+        """Report the writes to files that are still open."""
+        await self._io.close()
+
+    async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
+        for inode, _ in inode_list:
+            self._files.forget_directory(inode)
+
+    @prompt_handler
+    def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
+        room = self._contents.statvfs()
+        data = pyfuse3.StatvfsData()
+        for name in ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail", "f_files", "f_ffree", "f_favail"):
+            setattr(data, name, getattr(room, name))
+        data.f_namemax = NAME_MAX
+        return data
+
+    async def other_context(
+        self, request: str, arguments: Sequence[Any], ctx: pyfuse3.RequestContext, status: nfsstat3
+    ) -> pyfuse3.RequestContext | AsSuperuser | None:
+        """The context in which :func:`handler` retries a refused request; None if the refusal stands.
+
+        It is the caller's own if its groups have changed, or the superuser's if a capability allows the request.
+        """
+        if self._credentials.renew(ctx):
+            return ctx
+        caller = self._credentials.of(ctx)
+        if await self._capabilities.allow(request, arguments, status, ctx.pid, caller):
+            return AsSuperuser(ctx, caller)
+        return None
+
+    # --- attributes ---------------------------------------------------------------------------------------------------
+
+    @handler
+    async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        cached = self._cache.fresh(inode)
+        if cached is not None:
+            return self._attributes.entry(*cached)
+        began = self._cache.now()
+        attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
+        if asked >= began:  # fetched just now, perhaps for the permission check of an open
+            self._last_lookup.record(inode, ctx.pid, asked)
+        return self._attributes.entry(attributes, asked)
+
+    @handler
+    async def setattr(
+        self,
+        inode: int,
+        attr: pyfuse3.EntryAttributes,
+        fields: pyfuse3.SetattrFields,
+        fh: int | None,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        file = self._files.find(inode) if self._gathering.joins_changes else None
+        if file is not None and file.writers and not fields.update_size:
+            with self._gathering.deferring(inode):
+                return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+        return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+
+    # --- names --------------------------------------------------------------------------------------------------------
+
+    async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        try:
+            return await self._lookup(parent_inode, name, ctx)
+        except pyfuse3.FUSEError as error:
+            kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
+            if kept is None:
+                raise
+            return kept
+
+    @handler
+    async def _lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        credentials = self._credentials.of(ctx)
+        if name == b".":
+            return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
+        known = self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
+        if known is not None:
+            return known
+        return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)
+
+    @handler
+    async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        asked = self._cache.now()
+        result = await self._service.readlink(self._credentials.of(ctx), inode)
+        self._files.check(result.status, inode)
+        if result.symlink_attributes is not None:
+            self._files.learn(result.symlink_attributes, asked)
+            self._files.accessed(result.symlink_attributes)
+        return result.data
+
+    @handler
+    async def mknod(
+        self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.mknod(parent_inode, name, mode, rdev, ctx)
+
+    @handler
+    async def mkdir(
+        self, parent_inode: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.mkdir(parent_inode, name, mode, ctx)
+
+    @handler
+    async def symlink(
+        self, parent_inode: int, name: bytes, target: bytes, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.symlink(parent_inode, name, target, ctx)
+
+    @handler
+    async def link(
+        self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
+    ) -> pyfuse3.EntryAttributes:
+        return await self._namespace.link(inode, new_parent_inode, new_name, ctx)
+
+    @handler
+    async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._namespace.unlink(parent_inode, name, ctx)
+
+    @handler
+    async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._namespace.rmdir(parent_inode, name, ctx)
+
+    @handler
+    async def rename(
+        self,
+        parent_inode_old: int,
+        name_old: bytes,
+        parent_inode_new: int,
+        name_new: bytes,
+        flags: int,
+        ctx: pyfuse3.RequestContext,
+    ) -> None:
+        await self._namespace.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx)
+
+    # --- contents -----------------------------------------------------------------------------------------------------
+
+    def _register(self, handle: Handle, thread: int, flags: int) -> int:
+        """Give a new handle the number by which the kernel will refer to it."""
+        number = next(self._numbers)
+        handle.thread = thread
+        self._handles[number] = handle
+        if flags & os.O_ACCMODE != os.O_RDONLY:
+            handle.file.writers.add(number)
+        return number
+
+    @handler
+    async def create(
+        self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
+    ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
+        credentials = self._credentials.of(ctx)
+        made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
+        handle = self._io.opened_new(made, caller_of(ctx, credentials), flags)
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags)), self._attributes.entry(made, asked)
+
+    @handler
+    async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
+        credentials = self._credentials.of(ctx)
+        handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
+        handle.credentials = caller_of(ctx, credentials)
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags))
+
+    @prompt_handler
+    def read(self, fh: int, off: int, size: int) -> bytes:
+        return self._io.read(self._handles[fh], off, size)
+
+    @prompt_handler
+    def write(self, fh: int, off: int, buf: bytes) -> int:
+        return self._io.write(self._handles[fh], off, buf)
+
+    @handler
+    async def flush(self, fh: int) -> None:
+        handle = self._handles[fh]
+        handle.file.writers.discard(fh)  # here, since the release may come after the program's next call
+        obj = handle.file.object
+        has_gathered = self._gathering.holds_up_close(obj)
+        if has_gathered or handle.file.dirty:
+            with interruptible(handle.thread):
+                with self._gathering.deferring(obj) if has_gathered else nullcontext():
+                    await self._io.flush(handle.file)
+                if self._gathering.holds_up_close(obj):  # also if a chmod has taken the size along meanwhile
+                    await self._gathering.flush()
+
+    @handler
+    async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
+        handle = self._handles[fh]
+        with interruptible(handle.thread):
+            await self._io.fsync(handle)
+            await self._gathering.sync()
+
+    @handler
+    async def release(self, fh: int) -> None:
+        handle = self._handles.pop(fh)
+        handle.file.writers.discard(fh)
+        await self._io.release(handle)
+
+    # --- directories --------------------------------------------------------------------------------------------------
+
+    @prompt_handler
+    def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
+        number = next(self._numbers)
+        self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
+        self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
+        return number
+
+    @handler
+    async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
+        await self._directory_reader.readdir(self._listings[fh], start_id, token)
+
+    @handler
+    async def fsyncdir(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - names are sent either way
+        with interruptible(self._listings[fh].thread):
+            await self._gathering.sync()
+
+    @prompt_handler
+    def releasedir(self, fh: int) -> None:
+        self._directories.release(self._listings.pop(fh))
+
+    # --- extended attributes ------------------------------------------------------------------------------------------
+
+    async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        require_served(name)
+        with xattr_flags.noticing(ctx):
+            return await self._getxattr(inode, name, ctx)
+
+    @handler
+    async def _getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        return await self._xattrs.getxattr(inode, name, ctx)
+
+    @handler
+    async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._xattrs.setxattr(inode, name, value, ctx)
+
+    @handler
+    async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
+        return await self._xattrs.listxattr(inode, ctx)
+
+    @handler
+    async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._xattrs.removexattr(inode, name, ctx)

@@ -1,0 +1,188 @@
+"""SETATTR: what a request asks for, and how it is applied to open, closed and removed objects."""
+
+import contextlib
+import errno
+import stat
+from collections.abc import Mapping
+from typing import Final
+
+import pyfuse3
+
+from qunfs.fuse_client.cache_updates import CacheUpdates
+from qunfs.fuse_client.capabilities import owns_by_capability
+from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
+from qunfs.fuse_client.file_io import FileIO
+from qunfs.fuse_client.files import Files, Handle, OpenFile
+from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.mapped import time_is_set
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
+from qunfs.objects.codes import TIME_MAX, TIME_MIN
+from qunfs.protocol.model.operation import Credentials
+
+_SET_ID: Final = stat.S_ISUID | stat.S_ISGID
+_ABOUT_NS: Final = 10_000_000_000
+"""A requested time this close to the present is taken to mean "now"."""
+
+
+class AttributeWriter:
+    """Serves chmod(2), chown(2), truncate(2) and utimensat(2)."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        files: Files,
+        credentials: CredentialCache,
+        attributes: AttributeReader,
+        caches: CacheUpdates,
+        io: FileIO,
+        handles: Mapping[int, Handle],
+    ) -> None:
+        self._service = service
+        self._files = files
+        self._credentials = credentials
+        self._attributes = attributes
+        self._caches = caches
+        self._io = io
+        self._handles = handles
+        self._cache = files.cache
+
+    async def setattr(
+        self,
+        inode: int,
+        attr: pyfuse3.EntryAttributes,
+        fields: pyfuse3.SetattrFields,
+        fh: int | None,
+        ctx: pyfuse3.RequestContext,
+    ) -> pyfuse3.EntryAttributes:
+        credentials = self._credentials.of(ctx)
+        handle = None if fh is None else self._handles[fh]
+        if handle is not None and fields.update_size:
+            credentials = handle.credentials  # ftruncate(2) may do what the open was allowed to
+        known = self._known_attributes(inode)
+        owned = known is None or credentials.uid in (SUPERUSER.uid, known.uid) or owns_by_capability(ctx, known)
+        new = requested(attr, fields, None if owned else known, self._files.now_ns())
+        if new == sattr3() and fields.update_mode:
+            return await self._without_set_id(inode, stat.S_IMODE(attr.st_mode), credentials)
+        if new.atime is not None:
+            self._files.forget_atime(inode)
+        with self._caches.changing(objects=(inode,)):
+            if new.size is not None:
+                return await self._set_size(inode, new, credentials, opened=handle is not None)
+            with self._keeping_mtime(inode, new, ctx.pid):
+                return await self._set_without_size(inode, new, credentials)
+
+    def _known_attributes(self, inode: int) -> fattr3 | None:
+        file = self._files.find(inode)
+        if file is not None:
+            return file.known
+        cached = self._cache.fresh(inode)
+        return None if cached is None else cached[0]
+
+    async def _without_set_id(self, inode: int, mode: int, credentials: Credentials) -> pyfuse3.EntryAttributes:
+        """Show set-id bits as cleared, as the kernel expects before a write; reporting the write clears them."""
+        attributes, asked = await self._attributes.get(inode, credentials)
+        shown = self._attributes.entry(attributes, asked)
+        shown.st_mode = stat.S_IFMT(shown.st_mode) | mode
+        return shown
+
+    async def _set_size(
+        self, inode: int, new: sattr3, credentials: Credentials, *, opened: bool
+    ) -> pyfuse3.EntryAttributes:
+        with self._files.using(inode) as file:
+            if not opened:  # an open descriptor keeps working even if another mount removed the file
+                await self._io.know(file, credentials)
+            await self._io.resize(file, new, credentials, granted=opened)
+            if file.removed:
+                set_removed(file, new._replace(size=None), credentials, self._files.now_ns())
+            return self._attributes.entry(file.known, self._cache.now())
+
+    async def _set_without_size(self, inode: int, new: sattr3, credentials: Credentials) -> pyfuse3.EntryAttributes:
+        asked = self._cache.now()
+        removed = self._files.removed_directory(inode)
+        if removed is not None:
+            gone = OpenFile(inode, removed)
+            set_removed(gone, new, credentials, self._files.now_ns())
+            self._files.directory_removed(gone.known)
+            return self._attributes.entry(gone.known, asked)
+        file = self._files.find(inode)
+        if file is not None and file.removed:
+            set_removed(file, new, credentials, self._files.now_ns())
+            return self._attributes.entry(file.known, asked)
+        if file is not None and file.dirty and await self._io.set_with_changes(file, new, credentials):
+            return self._attributes.entry(file.known, asked)
+        result = await self._service.setattr(credentials, inode, new)
+        if file is not None and self._attributes.is_removed(file, result.status):
+            set_removed(file, new, credentials, self._files.now_ns())
+            return self._attributes.entry(file.known, asked)
+        self._files.check(result.status, inode)
+        self._caches.attributes_changed(inode, result.obj_wcc, asked)
+        return self._attributes.entry(self._attributes.learn(result.obj_wcc.after, asked), asked)
+
+    def _keeping_mtime(self, inode: int, new: sattr3, thread: int) -> contextlib.AbstractContextManager[None]:
+        """Keep a new mtime from being overwritten when the kernel writes back pages of a shared mapping."""
+        file = self._files.find(inode)
+        if new.mtime is None or file is None:
+            return contextlib.nullcontext()
+        openers = {handle.thread for handle in self._handles.values() if handle.file is file and handle.can_map}
+        return time_is_set(file, openers | {thread}) if openers else contextlib.nullcontext()
+
+
+def requested(
+    attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None, now_ns: int
+) -> sattr3:
+    """The sattr3 of a FUSE SETATTR; ``others``: the object's attributes if the caller lacks an owner's rights to it.
+
+    The kernel does not say whether a time was chosen by the caller or just means "now", nor whether a mode was chosen
+    or just lost its set-id bits to a write.  Only an owner may choose.  So for anybody else a time close to the present
+    means "now", and clearing the bits is left to the SETATTR that reports the write.  Everything else is sent for the
+    replicas to judge, even if the kernel allowed it because of a capability or an outdated owner.
+
+    A time that is out of range becomes the nearest one in range, as on local file systems.
+    """
+
+    def time(wanted: bool, value: int) -> int | time_how | None:
+        if not wanted:
+            return None
+        if others is not None and abs(value - now_ns) < _ABOUT_NS:
+            return SET_TO_CLIENT_TIME
+        return min(max(value, TIME_MIN), TIME_MAX)
+
+    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
+    if others is not None and mode is not None and mode == others.mode & ~(_SET_ID & ~mode):
+        mode = None
+    return sattr3(
+        mode=mode,
+        uid=attr.st_uid if fields.update_uid else None,
+        gid=attr.st_gid if fields.update_gid else None,
+        size=attr.st_size if fields.update_size else None,
+        atime=time(fields.update_atime, attr.st_atime_ns),
+        mtime=time(fields.update_mtime, attr.st_mtime_ns),
+    )
+
+
+def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: int) -> None:
+    """Apply a SETATTR without a size to a removed file that is still open.  No other mount sees it: nothing is sent."""
+    old = file.known
+    superuser = credentials.uid == SUPERUSER.uid
+    owner = superuser or credentials.uid == old.uid
+    own_groups = {credentials.gid, *credentials.groups}
+    gives_away = new.uid not in (None, old.uid) or (new.gid not in (None, old.gid) and new.gid not in own_groups)
+    if (not owner and (new.mode, new.uid, new.gid) != (None, None, None)) or (not superuser and gives_away):
+        raise pyfuse3.FUSEError(errno.EPERM)
+    file.attributes = old._replace(
+        mode=old.mode if new.mode is None else new.mode,
+        uid=old.uid if new.uid is None else new.uid,
+        gid=old.gid if new.gid is None else new.gid,
+        atime=_time(new.atime, old.atime, now_ns),
+        mtime=_time(new.mtime, old.mtime, now_ns),
+        ctime=max(old.ctime + 1, now_ns),
+    )
+    if new.mtime is not None:
+        file.dirty = False  # nobody is left to be told about writes; this time stands
+
+
+def _time(new: int | time_how | None, old: int, now_ns: int) -> int:
+    if new is None:
+        return old
+    return now_ns if isinstance(new, time_how) else new
