@@ -14,6 +14,7 @@ from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.copies import split_report
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
+from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.receipts import ONCE
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
@@ -221,7 +222,7 @@ class Holder(Client):
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns)
-        if method is None or _needs_receipts(call) or len(member.wire) > BYTES_MAX:
+        if method is None or _needs_receipts(call) or _names_blocks(call) or len(member.wire) > BYTES_MAX:
             return None
         views = copies.views(member.objects)
         run = run_method(method, member, views)
@@ -409,6 +410,11 @@ class Holder(Client):
 def _needs_receipts(call: Call) -> bool:
     """Copies have none."""
     return call.method.startswith(ONCE)
+
+
+def _names_blocks(call: Call) -> bool:
+    """Sent from a journal days later, it could name blocks that are gone."""
+    return call.method == COMMIT or call.method == PUSH
 
 
 def _without_followed(completion: Completion) -> Completion:

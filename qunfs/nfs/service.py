@@ -12,6 +12,7 @@ method says what is instead and the procedure starts over, a bounded number of t
 from typing import Final
 
 from qunfs.nfs.attributes import AttributeProcedures
+from qunfs.nfs.contents import ContentsProcedures
 from qunfs.nfs.listing import ListingProcedures
 from qunfs.nfs.naming import NamingProcedures
 from qunfs.nfs.renaming import RenameProcedures
@@ -30,7 +31,7 @@ _FSF_HOMOGENEOUS: Final = 0x08
 _FSF_CANSETTIME: Final = 0x10
 
 
-class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, ListingProcedures):
+class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, ListingProcedures, ContentsProcedures):
     """The namespace as RFC 1813 describes it, on an update core of n servers."""
 
     async def fsstat(self, cred: Credentials, fsroot: nfs_fh3) -> FSSTAT3res:

@@ -3,6 +3,7 @@
 from qunfs.objects import (
     attributes,
     checking,
+    contents,
     counter,
     directory,
     lease,
@@ -19,6 +20,7 @@ __all__ = [
     "REGISTRY",
     "attributes",
     "checking",
+    "contents",
     "counter",
     "directory",
     "lease",

@@ -3,7 +3,16 @@
 from typing import Any, Final
 
 from qunfs.objects.argument_types import Nothing, fields, one_of
-from qunfs.objects.codes import FILE_BYTES_MAX, STORE_BYTES, TIME_MAX, TIME_MIN, VERIFIER_BYTES, ftype3, nfsstat3
+from qunfs.objects.codes import (
+    FILE_BYTES_MAX,
+    REPLICATED,
+    STORE_BYTES,
+    TIME_MAX,
+    TIME_MIN,
+    VERIFIER_BYTES,
+    ftype3,
+    nfsstat3,
+)
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import (
     EXECUTE,
@@ -19,7 +28,7 @@ from qunfs.objects.permissions import (
     require_write,
     without_set_id,
 )
-from qunfs.objects.state import DIRECTORY_BYTES, DIRECTORY_LINKS, TARGET_ROW, VERIFIER_ROW, Attributes
+from qunfs.objects.state import DIRECTORY_BYTES, DIRECTORY_LINKS, ROOT_ROW, TARGET_ROW, VERIFIER_ROW, Attributes
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -197,7 +206,13 @@ def setattr_(call: Invocation) -> None:
     """SETATTR of (changes, guard): with a guard only if it still is the ctime (RFC 1813, section 3.3.2)."""
     argument, guard = call.argument
     changes = parse_changes(argument)
-    node = call.node(call.only)
+    if changes.store == REPLICATED:  # their size changes together with their root
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    set_attributes(call, call.node(call.only), changes, guard)
+
+
+def set_attributes(call: Invocation, node: Node, changes: Changes, guard: int | None) -> None:
+    """Check and apply changes."""
     if guard is not None and guard != node.attributes.ctime:
         raise Refusal(nfsstat3.NFS3ERR_NOT_SYNC)
     _check(call, node.attributes, changes)
@@ -239,6 +254,8 @@ def _apply(call: Invocation, node: Node, changes: Changes) -> None:
     atime, mtime, writes = attributes.atime, attributes.mtime, changes.writes
     plain = without_set_id(attributes, cred)
     if writes:
+        if changes.size == 0 and attributes.store == REPLICATED and node.view.get(ROOT_ROW) is not None:
+            node.view.delete(ROOT_ROW)
         _claim_contents(attributes, changes)
         if changes.size is not None:
             attributes.size = changes.size

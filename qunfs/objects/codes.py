@@ -43,6 +43,9 @@ VERIFIER_BYTES: Final = 8
 STORE_BYTES: Final = 16
 """A contents store is named by a UUID."""
 
+REPLICATED: Final = b"\xff" * STORE_BYTES
+"""In place of a store: the cluster's block servers have the contents."""
+
 
 class ftype3(IntEnum):
     """File types (RFC 1813, section 2.6)."""
@@ -91,4 +94,4 @@ class nfsstat3(IntEnum):
     NFS4ERR_NOXATTR = 10095
     NFS4ERR_XATTR2BIG = 10096
     RETRY = 20000
-    """Ours, never seen outside the service: what the caller had read is no longer so; the answer says what is."""
+    """Ours, never seen by a program: what the caller had read is no longer so; the answer says what is."""

@@ -6,6 +6,7 @@
 ``e`` name                of a directory: the entry of that name
 ``k`` cookie              of a directory: the name of the entry with that cookie, so that READDIR goes on in order
 ``l``                     of a symlink: its target
+``r``                     of a file with replicated contents: their root
 ``v``                     of a file made by an exclusive CREATE: the verifier, until the first SETATTR
 ``x`` name                an extended attribute
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
@@ -28,6 +29,7 @@ DIRECTORY_ROW: Final = b"d"
 ENTRY_ROWS: Final = b"e"
 COOKIE_ROWS: Final = b"k"
 TARGET_ROW: Final = b"l"
+ROOT_ROW: Final = b"r"
 VERIFIER_ROW: Final = b"v"
 XATTR_ROWS: Final = b"x"
 DUMP_ROW: Final = b"m"

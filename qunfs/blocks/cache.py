@@ -1,0 +1,99 @@
+"""Plain blocks by name: the latest in memory, more in a file.  A name never changes its meaning, so nothing expires."""
+
+import contextlib
+import os
+import tempfile
+from collections import OrderedDict
+from pathlib import Path
+from typing import IO, Final
+
+MEMORY_BYTES: Final = 32 * 1024 * 1024
+DISK_BYTES: Final = 1024 * 1024 * 1024
+_CHARGED_MIN: Final = 4096
+"""What a smaller block counts as, which bounds the memory for names."""
+
+
+class Ring:
+    """A nameless file that is written round and round.  A block that is used when its turn is near moves ahead."""
+
+    def __init__(self, file: IO[bytes], capacity: int) -> None:
+        self._file, self._capacity = file, capacity
+        self._places: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
+        """Start and length, oldest first.  Starts count on from round to round."""
+        self._head = 0
+
+    def __contains__(self, name: bytes) -> bool:
+        return name in self._places
+
+    def get(self, name: bytes) -> bytes | None:
+        if name not in self._places:
+            return None
+        start, length = self._places[name]
+        plain = b""
+        with contextlib.suppress(OSError):
+            plain = os.pread(self._file.fileno(), length, start % self._capacity)
+        if len(plain) != length:
+            del self._places[name]
+            return None
+        if self._head - start > self._capacity * 3 // 4:
+            del self._places[name]
+            self.add(name, plain)
+        return plain
+
+    def add(self, name: bytes, plain: bytes) -> None:
+        room = max(len(plain), _CHARGED_MIN)
+        if name in self._places or room > self._capacity:
+            return
+        left = self._capacity - self._head % self._capacity
+        start = self._head if room <= left else self._head + left
+        self._head = start + room
+        while self._places and next(iter(self._places.values()))[0] < self._head - self._capacity:
+            self._places.popitem(last=False)
+        with contextlib.suppress(OSError):  # a full disk costs speed and nothing else
+            if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):
+                self._places[name] = (start, len(plain))
+
+    def close(self) -> None:
+        self._file.close()
+
+
+class BlockCache:
+    """Takes at most a quarter of what is free in ``folder``; without one it has only its memory."""
+
+    def __init__(
+        self, folder: Path | None = None, disk_bytes: int = DISK_BYTES, memory_bytes: int = MEMORY_BYTES
+    ) -> None:
+        self._recent: OrderedDict[bytes, bytes] = OrderedDict()
+        self._room = memory_bytes
+        self._ring: Ring | None = None
+        if folder is not None:
+            with contextlib.suppress(OSError):
+                disk = os.statvfs(folder)
+                capacity = min(disk_bytes, disk.f_bavail * disk.f_frsize // 4)
+                self._ring = Ring(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - until close
+
+    def __contains__(self, name: bytes) -> bool:
+        return name in self._recent or (self._ring is not None and name in self._ring)
+
+    def get(self, name: bytes) -> bytes | None:
+        plain = self._recent.get(name)
+        if plain is not None:
+            self._recent.move_to_end(name)
+        elif self._ring is not None and (plain := self._ring.get(name)) is not None:
+            self.add(name, plain)
+        return plain
+
+    def add(self, name: bytes, plain: bytes) -> None:
+        if name in self._recent:
+            return
+        self._recent[name] = plain
+        self._room -= max(len(plain), _CHARGED_MIN)
+        while self._room < 0:
+            name, plain = self._recent.popitem(last=False)
+            self._room += max(len(plain), _CHARGED_MIN)
+            if self._ring is not None:
+                self._ring.add(name, plain)
+
+    def close(self) -> None:
+        if self._ring is not None:
+            self._ring.close()

@@ -1,0 +1,108 @@
+"""Plain blocks for a client: sealed on the way to the servers, opened and cached on the way back."""
+
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, Protocol
+
+import trio
+
+from qunfs.blocks.cache import BlockCache
+from qunfs.blocks.names import HOLE, name_of
+from qunfs.blocks.sealing import Seal
+from qunfs.protocol.model.errors import QunfsError
+
+_PATIENCE_S: Final = 1.0
+"""With a fetch of another task's.  Then a task asks for itself, because only such a wait can be given up."""
+_FETCHING_MAX: Final = 64
+"""Blocks under way beyond which none are fetched ahead: they would push each other out of the cache."""
+_ZEROS: Final = bytes(4096)
+
+
+class Servers(Protocol):
+    """Where sealed blocks are kept.  Both methods wait while too few servers answer, and raise OSError."""
+
+    async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
+        """Return when t+b+1 servers have each block on disk."""
+
+    async def get(self, names: Sequence[bytes], /) -> Sequence[bytes | memoryview]:
+        """The blocks of these names, checked."""
+
+
+class Vault:
+    """Blocks come back without the zeros at their end."""
+
+    def __init__(self, servers: Servers, seal: Seal, cache: BlockCache | None = None) -> None:
+        self.servers: Final = servers
+        self.seal: Final = seal
+        self.cache: Final = BlockCache() if cache is None else cache
+        self._fetching: dict[bytes, trio.Event] = {}
+
+    async def get(self, name: bytes) -> bytes:
+        """One block.  Raises OSError."""
+        if name == HOLE:
+            return b""
+        if name in self._fetching:
+            with trio.move_on_after(_PATIENCE_S):
+                await self._fetching[name].wait()
+        plain = self.cache.get(name)
+        return (await self._fetch([name]))[0] if plain is None else plain
+
+    async def prefetch(self, names: Iterable[bytes]) -> None:
+        """Bring blocks into the cache, all at once.  Errors are for whoever then needs them."""
+        wanted = [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
+        if wanted and len(self._fetching) < _FETCHING_MAX:
+            with contextlib.suppress(OSError, QunfsError):
+                await self._fetch(wanted)
+
+    async def _fetch(self, names: list[bytes]) -> list[bytes]:
+        done = trio.Event()
+        self._fetching.update(dict.fromkeys(names, done))
+        try:
+            blocks = [self.seal.open(sealed) for sealed in await self.servers.get(names)]
+            for name, plain in zip(names, blocks, strict=True):
+                self.cache.add(name, plain)
+            return blocks
+        finally:
+            for name in names:
+                self._fetching.pop(name, None)
+            done.set()
+
+
+class Batch:
+    """New blocks that go to the servers together.
+
+    All are sent, even those that were before: only that keeps them from being collected as garbage meanwhile.
+    """
+
+    def __init__(self, vault: Vault) -> None:
+        self._vault = vault
+        self._sealed: dict[bytes, bytes] = {}
+
+    def add(self, plain: bytes, *, cached: bool = True) -> bytes:
+        """The name of a block."""
+        plain = _without_zeros(plain)
+        if not plain:
+            return HOLE
+        sealed = self._vault.seal.seal(plain)
+        name = name_of(sealed)
+        self._sealed[name] = sealed
+        if cached:
+            self._vault.cache.add(name, plain)
+        return name
+
+    async def get(self, name: bytes) -> bytes:
+        """A block of this batch, or an older one."""
+        sealed = self._sealed.get(name)
+        return await self._vault.get(name) if sealed is None else self._vault.seal.open(sealed)
+
+    async def store(self) -> None:
+        """Return when enough servers have all on disk.  Raises OSError."""
+        if self._sealed:
+            await self._vault.servers.put(self._sealed)
+
+
+def _without_zeros(plain: bytes) -> bytes:
+    end = len(plain)
+    while plain.endswith(_ZEROS, 0, end):  # rstrip alone goes byte by byte
+        end -= len(_ZEROS)
+    return plain[:end].rstrip(b"\0")

@@ -1,0 +1,45 @@
+"""Procedures for replicated contents, which RFC 1813 does not have: reading a file's root, and changing it."""
+
+from typing import NamedTuple
+
+from qunfs.nfs.calls import Procedures, changes_of
+from qunfs.nfs.types import SETATTR3res, fattr3, nfs_fh3, nfsstat3, sattr3
+from qunfs.objects.contents import COMMIT, PUSH
+from qunfs.protocol.model.operation import Credentials
+
+
+class CONTENTSres(NamedTuple):
+    """A root, and the attributes of the same moment; those also come with a refusal."""
+
+    status: nfsstat3
+    obj_attributes: fattr3 | None
+    root: bytes
+
+
+class ContentsProcedures(Procedures):
+    """``stored`` is when the caller began to store the new blocks; the status is RETRY if that is too long ago."""
+
+    async def contents(self, cred: Credentials, file: nfs_fh3) -> CONTENTSres:
+        """The root, for those who may read the file."""
+        reply = await self._query(cred, "attr.contents", file)
+        return CONTENTSres(reply.status, reply.attributes(file), reply.result if reply.ok else b"")
+
+    async def commit(
+        self,
+        cred: Credentials,
+        file: nfs_fh3,
+        new: sattr3,
+        old: tuple[bytes, int] | None,
+        root: bytes,
+        stored: int,
+        guard: int | None = None,
+    ) -> SETATTR3res:
+        """SETATTR with a size and a root; RETRY unless the file still has the ``old`` root and size, if given."""
+        argument = (changes_of(new), guard, *(old or (None, 0)), root, stored)
+        reply = await self._update(cred, COMMIT, (file,), argument, home=file, time=new.when)
+        return SETATTR3res(reply.status, reply.wcc(file))
+
+    async def push(self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int) -> SETATTR3res:
+        """Make local contents replicated; NOT_SYNC unless the file still has this ctime, which alone changes."""
+        reply = await self._update(cred, PUSH, (file,), (ctime, root, stored), home=file)
+        return SETATTR3res(reply.status, reply.wcc(file))

@@ -1,0 +1,103 @@
+"""Methods on the root of a file's replicated contents (docs/contents.md).  Replicas never see the blocks."""
+
+from typing import Final
+
+from qunfs.objects.argument_types import Nothing, fields
+from qunfs.objects.attributes import parse_changes, set_attributes
+from qunfs.objects.codes import REPLICATED, ftype3, nfsstat3
+from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
+from qunfs.objects.permissions import EXECUTE, READ, allows, is_owner, require_write
+from qunfs.objects.state import ROOT_ROW
+
+COMMIT: Final = "attr.commit"
+PUSH: Final = "attr.push"
+
+FRESH_NS: Final = 15 * 60 * 1_000_000_000
+"""How long after its blocks were stored a root is taken.  Garbage must be kept for longer than this."""
+
+_ROOT_BYTES: Final = 33
+_DEPTH_MAX: Final = 6
+"""Enough for the largest file."""
+_REGULAR: Final = int(ftype3.NF3REG)
+
+
+@query("attr.contents")
+def contents(call: Invocation) -> bytes:
+    """The root; empty if there is none."""
+    node = call.node(call.only)
+    root = _root_of(node)
+    if root:
+        _require_reader(call, node)
+    return root
+
+
+@update(COMMIT, fields(tuple, (Nothing, int), (Nothing, bytes), int, bytes, int))
+def commit(call: Invocation) -> None:
+    """SETATTR with a new root: (changes, guard, old root, old size, root, when storing its blocks began).
+
+    RETRY unless the file still has the old root and size.  Without an old root, whatever it has is replaced.
+    """
+    argument, guard, old_root, old_size, root, stored = call.argument
+    changes = parse_changes(argument)
+    changes.store = REPLICATED
+    node = call.node(call.only)
+    if changes.size is None or not is_root(root, changes.size):
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    require_write(node.attributes, call.credentials)
+    if old_root is not None:
+        _require_unchanged(node, old_root, old_size)
+    set_attributes(call, node, changes, guard)
+    _set_root(call, node, root, stored)
+
+
+@update(PUSH, fields(int, bytes, int), grows=True)
+def push(call: Invocation) -> None:
+    """Replace local contents by the same bytes in blocks: (ctime, root, when storing began).  For the owner."""
+    ctime, root, stored = call.argument
+    node = call.node(call.only)
+    attributes = node.attributes
+    if not is_owner(call.credentials, attributes):
+        raise Refusal(nfsstat3.NFS3ERR_PERM)
+    if attributes.type != _REGULAR or not is_root(root, attributes.size):
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    if attributes.ctime != ctime or attributes.store == REPLICATED:
+        raise Refusal(nfsstat3.NFS3ERR_NOT_SYNC)
+    attributes.store = REPLICATED
+    attributes.generation += 1
+    node.touch(call.now)
+    _set_root(call, node, root, stored)
+
+
+def is_root(root: bytes, size: int) -> bool:
+    """Whether a file of this size can have this root."""
+    return not root or (size > 0 and len(root) == _ROOT_BYTES and root[0] <= _DEPTH_MAX)
+
+
+def _root_of(node: Node) -> bytes:
+    return node.view.get(ROOT_ROW) or b""
+
+
+def _require_reader(call: Invocation, node: Node) -> None:
+    """Who has the root has the bytes.  To run a program is to read it (RFC 1813, section 4.4)."""
+    attributes, cred = node.attributes, call.credentials
+    if not (is_owner(cred, attributes) or allows(attributes, cred, READ) or allows(attributes, cred, EXECUTE)):
+        raise Refusal(nfsstat3.NFS3ERR_ACCES)
+
+
+def _require_unchanged(node: Node, root: bytes, size: int) -> None:
+    if _root_of(node) != root or node.attributes.size != size:
+        raise Refusal(nfsstat3.RETRY)
+
+
+def _require_fresh(now: int, stored: int) -> None:
+    """A client that was cut off or suspended must not name blocks that have been collected meanwhile."""
+    if now - stored > FRESH_NS:
+        raise Refusal(nfsstat3.RETRY)
+
+
+def _set_root(call: Invocation, node: Node, root: bytes, stored: int) -> None:
+    if root:
+        _require_fresh(call.now, stored)
+        node.view.put(ROOT_ROW, root)
+    elif _root_of(node):
+        node.view.delete(ROOT_ROW)
