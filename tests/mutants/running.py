@@ -18,6 +18,7 @@ import hypothesis
 import pytest
 import pytest_trio.plugin
 
+import qunfs.server.service
 import tests.protocol.scripted
 from tests.mutants.mutant import Mutant
 from tests.mutants.patching import PatchPointMoved
@@ -32,7 +33,7 @@ SEEDS_S: Final = 45.0
 SEEDS_WAIT_S: Final = 120.0
 """A run takes half a second: one that does not end is a finding."""
 MODES: Final = ("safety", "liveness")
-IMPORTED_ONCE: Final = (hypothesis, pytest_trio.plugin.service, tests.protocol.scripted)
+IMPORTED_ONCE: Final = (hypothesis, pytest_trio.plugin, qunfs.server.service, tests.protocol.scripted)
 """What the forked processes would otherwise import, each for itself."""
 NEEDLESS: Final = ("cacheprovider", "unraisableexception", "threadexception", "terminalreporter", "junitxml", "doctest")
 """Plugins of pytest that take time and change nothing."""

@@ -147,8 +147,10 @@ def test_two_processes_cannot_have_the_same_data(data):
     store = open_store(data, GENESIS)
     with pytest.raises(StorageError, match="in use by another server process"):
         open_store(data, GENESIS)
-    script = "import sys; from pathlib import Path; from qunfs.server.store import open_store; "
-"open_store(Path(sys.argv[1]), {})"
+    script = (
+        "import sys; from pathlib import Path; from qunfs.server.store import open_store; "
+        "open_store(Path(sys.argv[1]), {})"
+    )
     command = [sys.executable, "-c", script, str(data)]
     other = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True)
     assert "in use by another server process" in other.stderr
