@@ -1,6 +1,8 @@
 """Names of the first release that have changed since: programs that import them go on working.
 
 Nothing in this project uses them.  A module is imported only when one of its names is asked for.
+``server``, ``bench`` and ``fuse_client`` were packages of their own.  :func:`forward` makes ``bench.mail`` another name
+of ``qunfs.bench.mail``, so the tables know only the longer one.
 """
 
 import sys
@@ -8,19 +10,19 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, Final
 
 MOVED: Final = {
-    "bench.details": "bench.ablation",
-    "bench.figures": "bench.plots",
-    "bench.floor": "bench.postmark_floor",
-    "bench.growing": "bench.directory_growth",
-    "bench.mail": "bench.postmark_trace",
-    "fuse_client.names": "fuse_client.name_cache",
-    "fuse_client.namespace": "fuse_client.operations",
-    "fuse_client.reading": "fuse_client.request_loop",
-    "fuse_client.turns": "fuse_client.cheap_lock",
+    "qunfs.bench.details": "qunfs.bench.ablation",
+    "qunfs.bench.figures": "qunfs.bench.plots",
+    "qunfs.bench.floor": "qunfs.bench.postmark_floor",
+    "qunfs.bench.growing": "qunfs.bench.directory_growth",
+    "qunfs.bench.mail": "qunfs.bench.postmark_trace",
+    "qunfs.fuse_client.names": "qunfs.fuse_client.name_cache",
+    "qunfs.fuse_client.namespace": "qunfs.fuse_client.operations",
+    "qunfs.fuse_client.reading": "qunfs.fuse_client.request_loop",
+    "qunfs.fuse_client.turns": "qunfs.fuse_client.cheap_lock",
     "qunfs.eager": "qunfs.driver.busy_polling",
     "qunfs.fsck.book": "qunfs.fsck.namespace_database",
     "qunfs.garbage": "qunfs.garbage_collection",
@@ -68,15 +70,15 @@ MOVED: Final = {
 """Modules, and where their contents are now."""
 
 RENAMED: Final = {
-    "bench.malevolent.REMEMBERED_MAX": "bench.lying.REMEMBERED_MAX",
-    "bench.plots.LEGEND_INSIDE_MAX": "bench.drawing.LEGEND_INSIDE_MAX",
-    "bench.service_client.WARM_UP": "bench.metered_service.WARM_UP",
-    "bench.service_client.step": "bench.metered_service.step",
-    "fuse_client.namespace.JUST_NOW_S": "fuse_client.name_lookup.JUST_NOW_S",
-    "fuse_client.namespace.NamespaceOperations": "fuse_client.operations.QunfsOperations",
-    "fuse_client.namespace.log": "fuse_client.name_lookup.log",
-    "fuse_client.namespace.void_in_kernel": "fuse_client.cache_updates.void_in_kernel",
-    "fuse_client.turns.Turns": "fuse_client.cheap_lock.CheapLock",
+    "qunfs.bench.malevolent.REMEMBERED_MAX": "qunfs.bench.lying.REMEMBERED_MAX",
+    "qunfs.bench.plots.LEGEND_INSIDE_MAX": "qunfs.bench.drawing.LEGEND_INSIDE_MAX",
+    "qunfs.bench.service_client.WARM_UP": "qunfs.bench.metered_service.WARM_UP",
+    "qunfs.bench.service_client.step": "qunfs.bench.metered_service.step",
+    "qunfs.fuse_client.namespace.JUST_NOW_S": "qunfs.fuse_client.name_lookup.JUST_NOW_S",
+    "qunfs.fuse_client.namespace.NamespaceOperations": "qunfs.fuse_client.operations.QunfsOperations",
+    "qunfs.fuse_client.namespace.log": "qunfs.fuse_client.name_lookup.log",
+    "qunfs.fuse_client.namespace.void_in_kernel": "qunfs.fuse_client.cache_updates.void_in_kernel",
+    "qunfs.fuse_client.turns.Turns": "qunfs.fuse_client.cheap_lock.CheapLock",
     "qunfs.cli.fsck.EXIT_INTERRUPTED": "qunfs.cli.superuser.EXIT_INTERRUPTED",
     "qunfs.cli.fsck.PROGRESS_AFTER_S": "qunfs.cli.superuser.PROGRESS_AFTER_S",
     "qunfs.cli.fsck.PROGRESS_EVERY_S": "qunfs.cli.superuser.PROGRESS_EVERY_S",
@@ -163,6 +165,45 @@ class _Finder:
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__getattr__"] = attributes_of(module.__name__)
+
+
+class _Forwarder:
+    """Finds and loads what is below a forwarded package.  It comes first, or the same files would be loaded twice."""
+
+    def find_spec(
+        self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None, /
+    ) -> ModuleSpec | None:
+        top = name.partition(".")[0]
+        if top not in sys.modules or sys.modules[top] is not sys.modules.get(f"qunfs.{top}"):
+            return None
+        real = find_spec(f"qunfs.{name}")
+        if real is None:
+            return None
+        loader: Any = self
+        return ModuleSpec(name, loader, origin=real.origin, is_package=real.submodule_search_locations is not None)
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        forward(module.__name__)
+
+    def get_code(self, name: str) -> CodeType | None:
+        """What ``python -m`` runs."""
+        new = MOVED.get(f"qunfs.{name}", f"qunfs.{name}")
+        real: Any = find_spec(new)
+        code: CodeType | None = real.loader.get_code(new)
+        return code
+
+
+_FORWARDER: Final = _Forwarder()
+
+
+def forward(name: str) -> None:
+    """Put ``qunfs.NAME`` in the place of the module that is being imported as NAME, with all that is below it."""
+    sys.modules[name] = import_module(f"qunfs.{name}")
+    if _FORWARDER not in sys.meta_path:
+        sys.meta_path.insert(0, _FORWARDER)
 
 
 def install() -> None:

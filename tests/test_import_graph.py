@@ -17,6 +17,11 @@ def test_no_circle_of_imports_between_files():
     assert set(TopologicalSorter(imports).static_order()) == graph.modules
 
 
+def test_the_project_imports_none_of_the_thin_packages():
+    graph = grimp.build_graph(*PACKAGES, include_external_packages=True, cache_dir=None)
+    assert graph.modules & {"trio", "server", "bench", "fuse_client"} == {"trio"}
+
+
 def test_the_project_imports_no_module_by_its_old_name():
     gone = {name for name in MOVED if not (ROOT / name.replace(".", "/")).is_dir()}
     for path in [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]:

@@ -1,5 +1,6 @@
 """What programs written against the first release import is still where they look for it."""
 
+import pickle
 import subprocess
 import sys
 from importlib import import_module
@@ -47,6 +48,9 @@ def test_every_name_of_the_release_is_found() -> None:
         "import qunfs.protocol.errors; qunfs.protocol.errors.LocalError",
         "from fuse_client.turns import Turns",
         "import bench.mail",
+        "from bench import mail, lies",
+        "import server.service, qunfs.server.service as new; assert server.service is new",
+        "import qunfs.server.service; import server.store as old; assert old is qunfs.server.store",
         "import qunfs.nfs.service; qunfs.protocol.errors.LocalError",
         "from qunfs.cli.status import *; ask, status",
         "from qunfs.net import driver; assert driver.__file__ and 'open_client' in dir(driver)",
@@ -61,6 +65,29 @@ def test_what_is_patched_under_an_old_name_is_patched_where_it_is_used() -> None
     with patch("qunfs.net.driver.no_quorum") as patched:
         assert client.no_quorum is patched
     assert client.no_quorum is real
+
+
+@pytest.mark.parametrize("name", ["server", "server.store", "fuse_client.errors", "bench.baselines.pbft.runner"])
+def test_a_module_that_moved_below_qunfs_is_loaded_once(name: str) -> None:
+    assert import_module(name) is import_module(f"qunfs.{name}")
+    assert import_module(name).__spec__.name == f"qunfs.{name}"
+
+
+def test_a_module_that_never_was_is_missing_under_the_name_asked_for() -> None:
+    with pytest.raises(ModuleNotFoundError, match=r"'server\.nothing'"):
+        import_module("server.nothing")
+
+
+@pytest.mark.parametrize("name", ["bench.malevolent", "bench.baselines.pbft"])
+def test_programs_run_by_their_old_names(name: str) -> None:
+    assert "usage:" in subprocess.check_output([sys.executable, "-m", name, "--help"], text=True).lower()
+
+
+def test_pickles_and_patches_find_what_moved_below_qunfs() -> None:
+    system = import_module("qunfs.bench.system")
+    assert pickle.loads(b"cbench.system\nSystem\n.") is system.System  # noqa: S301
+    with patch("bench.system.mount") as patched:
+        assert system.mount is patched
 
 
 def test_a_parameter_is_taken_by_its_old_name() -> None:

@@ -1,0 +1,5 @@
+"""The first release's name of ``qunfs.fuse_client``, where the code is; see docs/decisions/0010."""
+
+from qunfs.old_names import forward
+
+forward(__name__)
