@@ -16,7 +16,9 @@ from types import ModuleType
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-BUILDS: Final = ROOT / "build" / "native"
+IN_WHEEL: Final = "qunfs/_native"
+"""Where a wheel has its build."""
+BUILDS: Final = ROOT / (IN_WHEEL if (ROOT / IN_WHEEL).is_dir() else "build/native")
 """One folder for each digest."""
 PURE: Final = "QUNFS_PURE"
 """The environment variable that turns compiled code off."""

@@ -152,6 +152,14 @@ class Transcript:
         return self.began[following] - self.began[phase]
 
 
+def find_program() -> str:
+    """Where PostMark is.  Raises LocalError when it is missing."""
+    program = shutil.which("postmark")
+    if program is None:
+        raise LocalError("postmark is missing; install the package postmark")
+    return program
+
+
 def run(
     directory: Path,
     scratch: Path,
@@ -166,9 +174,7 @@ def run(
     """
     if transactions < TRANSACTIONS_MIN or files < 1:
         raise LocalError(f"PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
-    program = shutil.which("postmark")
-    if program is None:
-        raise LocalError("postmark is missing; install the package postmark")
+    program = find_program()
     configuration = scratch / "postmark.conf"
     configuration.write_text(f"set number {files}\nset transactions {transactions}\nrun\nquit\n")
     transcript = Transcript(time.monotonic())

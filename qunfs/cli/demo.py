@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs import native
 from qunfs.cli.bench.postmark import FILES, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
@@ -47,11 +48,14 @@ def demo(
     from qunfs.cli.demo_view import View
     from qunfs.cli.output import console
 
+    postmark.find_program()
     out = console()
     began = time.monotonic()
     out.print(f"b={malevolent}, durability {durability}, PostMark with {files} files and {transactions} transactions")
     if malevolent == 0:
         out.print("b=0 tolerates no fault: one replica, and the part with crashes and lies is left out")
+    if not native.active():
+        out.print(f"pure Python runs, which is slower: install with a C compiler, without {native.PURE}")
     view = View(out, transactions)
     with interruptible(), temporary_system(malevolent, durability.value, on_step=view.step) as system:
         expected = postmark.expected_counts(system.scratch, files, transactions)

@@ -13,7 +13,6 @@ import qunfs
 from qunfs import native
 
 _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio")
-_ROOT: Final = Path(__file__).resolve().parents[3]
 
 
 def machine() -> dict[str, Any]:
@@ -48,9 +47,11 @@ def command() -> str:
 
 def _commit() -> str:
     """The checkout's commit, with a plus sign when files differ from it; empty outside of one."""
+    if not (native.ROOT / ".git").exists():  # installed, perhaps somewhere in another project's checkout
+        return ""
     with suppress(OSError, subprocess.SubprocessError):
         told = subprocess.run(
-            ["git", "-C", str(_ROOT), "describe", "--always", "--dirty=+", "--abbrev=12"],
+            ["git", "-C", str(native.ROOT), "describe", "--always", "--dirty=+", "--abbrev=12"],
             capture_output=True, text=True, check=False, timeout=10.0,
         )  # fmt: skip
         return told.stdout.strip()

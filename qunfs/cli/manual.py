@@ -1,0 +1,76 @@
+"""Manual pages, one for each command, in the language of man(7)."""
+
+import textwrap
+from typing import Final
+
+import qunfs
+from qunfs.cli.outline import Command
+
+_SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
+"""Paragraphs of a command's help that begin so get a section of their own."""
+_VERBATIM: Final = "\b\n"
+"""Begins a paragraph whose lines stay as they are."""
+_ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
+"""Else these are markup, or come out as characters that a shell does not take for them."""
+
+
+def files(top: Command) -> dict[str, str]:
+    """The pages, by their places below a ``share`` folder."""
+    return {f"man/man1/{_title(command.path)}.1": _page(command) for command in top.walk()}
+
+
+def _page(command: Command) -> str:
+    title, parent = _title(command.path), command.path.rpartition(" ")[0]
+    sections = {
+        "NAME": [_escaped(f"{title} - {command.summary}")],
+        "SYNOPSIS": [f"{_bold(command.path)} {_escaped(command.usage)}"],
+        "DESCRIPTION": [],
+        "COMMANDS": [_item(_reference(each.path), f"{each.summary}.") for each in command.commands],
+        "ARGUMENTS": [_item(_bold(each.heading), each.text) for each in command.arguments],
+        "OPTIONS": [_item(_bold(each.heading), each.text) for each in command.options],
+        "EXIT STATUS": [],
+        "EXAMPLES": [],
+        "SEE ALSO": [_reference(parent)] if parent else [],
+    }
+    for paragraph in command.text.split("\n\n"):
+        section, text = _paragraph(paragraph)
+        sections[section] += [".PP", text] if sections[section] else [text]
+    lines = [f'.TH {title.upper()} 1 "" "qunfs {qunfs.__version__}" "qunfs manual"', ".nh", ".ad l"]
+    for heading, parts in sections.items():
+        lines += [f".SH {heading}", *parts] if parts else []
+    return "\n".join(lines) + "\n"
+
+
+def _paragraph(paragraph: str) -> tuple[str, str]:
+    """The section that a paragraph of the help belongs in, and how it is written there."""
+    text = paragraph.removeprefix(_VERBATIM)
+    start = next((start for start in _SECTIONS if text.startswith(start)), "")
+    section, text = _SECTIONS.get(start, "DESCRIPTION"), text.removeprefix(start).strip("\n")
+    if paragraph.startswith(_VERBATIM):
+        return section, "\n".join([".EX", *map(_escaped, textwrap.dedent(text).splitlines()), ".EE"])
+    return section, _flowing(text)
+
+
+def _title(path: str) -> str:
+    return path.replace(" ", "-")
+
+
+def _reference(path: str) -> str:
+    return f"{_bold(_title(path))}(1)"
+
+
+def _item(heading: str, text: str) -> str:
+    return f".TP\n{heading}\n{_flowing(text)}"
+
+
+def _bold(text: str) -> str:
+    return rf"\fB{_escaped(text)}\fR"
+
+
+def _flowing(text: str) -> str:
+    return _escaped(" ".join(text.split()))
+
+
+def _escaped(line: str) -> str:
+    text = "".join(_ESCAPES.get(each, each) if each.isascii() else rf"\[u{ord(each):04X}]" for each in line)
+    return rf"\&{text}" if text.startswith(".") else text

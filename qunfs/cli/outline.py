@@ -1,0 +1,91 @@
+"""What ``--help`` says of every command, as plain data: the manual pages and the completions are made from it."""
+
+import inspect
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import typer
+
+from qunfs.cli.program import program
+
+
+@dataclass(frozen=True)
+class Parameter:
+    """An option or an argument."""
+
+    names: list[str]
+    heading: str
+    text: str
+    takes_value: bool
+    choices: list[str]
+
+    @property
+    def summary(self) -> str:
+        return _first_sentence(self.text)
+
+
+@dataclass(frozen=True)
+class Command:
+    """A command, or a group of them."""
+
+    path: str
+    """All that is typed to get here: ``qunfs client add``."""
+    usage: str
+    text: str
+    arguments: list[Parameter]
+    options: list[Parameter]
+    commands: list["Command"]
+
+    @property
+    def name(self) -> str:
+        return self.path.split()[-1]
+
+    @property
+    def summary(self) -> str:
+        return _first_sentence(self.text)
+
+    @property
+    def choices(self) -> list[str]:
+        """The fixed words that its arguments may be."""
+        return [choice for argument in self.arguments for choice in argument.choices]
+
+    def walk(self) -> Iterator["Command"]:
+        """This one and all below it."""
+        yield self
+        for command in self.commands:
+            yield from command.walk()
+
+
+def outline(app: typer.Typer | None = None) -> Command:
+    """All of ``qunfs`` that is not hidden."""
+    return _command(typer.main.get_command(app or program([])), ["qunfs"], None)
+
+
+def _command(command: Any, words: list[str], parent: Any) -> Command:
+    context = command.context_class(command, parent, words[-1], **command.context_settings)
+    shown = [each for each in command.get_params(context) if each.get_help_record(context)]
+    below = getattr(command, "commands", {})
+    return Command(
+        path=" ".join(words),
+        usage=" ".join(command.collect_usage_pieces(context)),
+        text=inspect.cleandoc(command.help or "").partition("\f")[0],
+        arguments=[_parameter(each, context) for each in shown if each.param_type_name == "argument"],
+        options=[_parameter(each, context) for each in shown if each.param_type_name == "option"],
+        commands=[_command(each, [*words, name], context) for name, each in below.items() if not each.hidden],
+    )
+
+
+def _parameter(parameter: Any, context: Any) -> Parameter:
+    heading, text = parameter.get_help_record(context)
+    return Parameter(
+        names=sorted([*parameter.opts, *parameter.secondary_opts]),
+        heading=heading,
+        text=text,
+        takes_value=parameter.param_type_name == "argument" or not (parameter.is_flag or parameter.count),
+        choices=[item.value for item in parameter.shell_complete(context, "") if item.value],
+    )
+
+
+def _first_sentence(text: str) -> str:
+    return " ".join(text.partition("\n\n")[0].split()).partition(". ")[0].removesuffix(".")

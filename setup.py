@@ -1,0 +1,59 @@
+"""What pyproject.toml cannot say: compiled code, manual pages, completion, and the first release's package names."""
+
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from setuptools import Command, setup
+from setuptools.command.bdist_wheel import bdist_wheel
+from setuptools.command.build import build
+
+NATIVE = runpy.run_path("qunfs/native.py")
+FINDER = "_qunfs_old_packages"
+
+
+class Wheel(bdist_wheel):
+    """A wheel with all that is made from the sources.  An editable install does not come here."""
+
+    def run(self) -> None:
+        root = Path(self.bdist_dir)
+        subprocess.run([sys.executable, "scripts/build-share", root / self.data_dir / "data" / "share"], check=True)
+        if os.environ.get(NATIVE["PURE"]) or subprocess.call([sys.executable, "scripts/build-native"]) != 0:
+            print("qunfs: this wheel is pure Python: it does the same as a compiled one, more slowly", file=sys.stderr)
+        else:
+            digest = NATIVE["digest"]()
+            shutil.copytree(NATIVE["BUILDS"] / digest, root / NATIVE["IN_WHEEL"] / digest)
+            self.root_is_pure = False
+            self.distribution.has_ext_modules = lambda: True
+        super().run()
+
+
+class OldPackages(Command):
+    """Puts the finder of the old package names where Python loads it when it starts."""
+
+    def initialize_options(self) -> None:
+        self.editable_mode = False
+
+    def finalize_options(self) -> None:
+        pass
+
+    def run(self) -> None:
+        if self.editable_mode:  # which throws build_lib away
+            target = Path(self.get_finalized_command("install").install_lib)
+        else:
+            target = Path(self.get_finalized_command("build").build_lib)
+        shutil.copy(f"scripts/{FINDER}.py", target)
+        (target / f"{FINDER}.pth").write_text(f"import {FINDER}\n")
+
+
+build.sub_commands.append(("build_old_packages", None))
+
+with TemporaryDirectory() as scratch:  # in build/lib, files that are long gone would get into the next wheel
+    setup(
+        cmdclass={"bdist_wheel": Wheel, "build_old_packages": OldPackages},
+        options={"build": {"build_base": scratch}},
+    )
