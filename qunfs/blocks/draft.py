@@ -114,12 +114,17 @@ class Draft:
         root = self.base.root
         await self._vault.prefetch([await tree.name_at(self._vault, root, index) for index in indices])
 
-    async def store(self, size: int | None = None, *, cached: bool = True) -> Version:
-        """Have the servers keep the file as it is here, cut or extended to ``size``.  Raises OSError."""
+    async def store(
+        self, size: int | None = None, *, cached: bool = True, whole: dict[int, bytes] | None = None
+    ) -> Version:
+        """Have the servers keep the file as it is here, cut or extended to ``size``.  Raises OSError.
+
+        ``whole`` gets the names of the blocks that owe nothing to the base, and saves a further attempt sending them.
+        """
+        names = dict(whole or {})
         base, batch = self.base, Batch(self._vault)
         size = self.size if size is None else size
-        changed = [index for index in sorted(self._patches) if index * BLOCK_BYTES < size]
-        names: dict[int, bytes] = {}
+        changed = [index for index in sorted(self._patches) if index * BLOCK_BYTES < size and index not in names]
         for done, index in enumerate(changed):
             if done % _FETCHED_TOGETHER == 0 and len(changed) > 1:
                 following = changed[done : done + _FETCHED_TOGETHER]
@@ -131,6 +136,8 @@ class Draft:
         root = await tree.truncated(batch, base.root, size) if size < base.size else base.root
         root = await tree.replaced(batch, root, names)
         await batch.store()
+        if whole is not None:
+            whole.update({index: names[index] for index in changed if self._patches[index].covers(0, BLOCK_BYTES)})
         return Version(root if size else b"", size)
 
 

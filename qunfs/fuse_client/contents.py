@@ -109,6 +109,10 @@ class ContentStore:
                 raise
             return os.open(path, _READ_FLAGS)
 
+    def has(self, obj: int) -> bool:
+        """Whether there are contents of an object here."""
+        return os.path.lexists(self._path(obj))
+
     def create(self, obj: int) -> int:
         """A descriptor of an object's contents, made empty when there are none yet."""
         path = self._path(obj)

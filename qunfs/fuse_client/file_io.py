@@ -62,6 +62,8 @@ class FileIO:
         self._files = files
         self._void = void
         self._revalidate = revalidate
+        self.on_lost_writes: Callable[[], None] | None = None
+        """If set, contents are synced before the replicas hear of a greater size, and this is called if that fails."""
 
     # --- opening and closing ----------------------------------------------------------------------------------------
 
@@ -176,8 +178,6 @@ class FileIO:
         asked = self._files.cache.now()
         result = await self._service.getattr(credentials, file.object)
         if not file.removed:  # by this mount, meanwhile
-            if file.users > 1:  # the contents must stay for a request that the removal has overtaken
-                self._files.check(result.status, file.object)
             self._files.check_itself(result.status, file.object)
             cached = self._files.cache.fresh(file.object)
             self._files.learn(result.obj_attributes, asked)
@@ -323,6 +323,13 @@ class FileIO:
             self._files.accessed(file.known)
         return data
 
+    async def fetch_and_read(self, handle: Handle, offset: int, size: int) -> bytes:
+        """The same for callers that can wait, as contents that are not local need it."""
+        return self.read(handle, offset, size)
+
+    async def make_room(self, file: OpenFile) -> None:
+        """For a subclass that holds writes in memory: another one is about to come."""
+
     def write(self, handle: Handle, offset: int, data: bytes) -> int:
         """Change contents; the attribute object hears of it at flush, fsync or release."""
         file = handle.file
@@ -358,7 +365,14 @@ class FileIO:
     # --- telling the attribute object -------------------------------------------------------------------------------
 
     async def before_telling(self, file: OpenFile) -> None:
-        """For a subclass: a size is about to be told that was raised by a truncation, or left by a killed process."""
+        """A size is about to be told that was raised by a truncation, or left by a killed process."""
+        if self.on_lost_writes is None or file.fd is None:
+            return
+        try:
+            await trio.to_thread.run_sync(os.fsync, file.fd)
+        except OSError:
+            self.on_lost_writes()
+            raise
 
     async def fsync(self, handle: Handle) -> None:
         """Make contents durable, then tell the attribute object."""
@@ -558,7 +572,7 @@ class FileIO:
             try:
                 await self.flush(file)
             except (StatusError, OSError, QunfsError) as error:
-                log.warning("object %x: its last write is not recorded (%s); the next open does it", file.object, error)
+                log.warning("object %x: its last write could not be recorded now (%s)", file.object, error)
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 import pyfuse3
 
+from qunfs.blocks.draft import Draft
 from qunfs.driver.wall_clock import WALL
 from qunfs.fuse_client.attributes import AttributeCache, relatime_due
 from qunfs.fuse_client.cheap_lock import CheapLock
@@ -25,7 +26,7 @@ from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.name_cache import NameCache
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.ids import is_file
-from qunfs.objects.permissions import WRITE, granted, is_superuser, mode_without_set_id
+from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser, mode_without_set_id
 from qunfs.protocol.model.operation import Credentials
 
 T = TypeVar("T")
@@ -64,7 +65,7 @@ class OpenFile:
     mending: bool = False
     """Whether changes are being told that an earlier mount had not reported."""
     mended_from: int | None = None
-    """The size that the kernel may have known when they were found."""
+    """The size that the kernel may have known when they were found, or when another mount's commit was."""
     telling: bool = False
     """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
     changes: int = 0
@@ -81,6 +82,12 @@ class OpenFile:
     """The numbers of the handles for writing of which no descriptor has been closed yet."""
     doubted: bool = False
     """Whether the attributes, or the removal, may come from a gathered update that the replicas have refused."""
+    draft: Draft | None = None
+    """In place of ``fd`` for replicated contents."""
+    root_ctime: int | None = None
+    """The ctime at which the file had the draft's base."""
+    rebases: int = 0
+    """Counts the changes of replicated contents that the kernel has had no part in."""
 
     @property
     def known(self) -> fattr3:
@@ -94,7 +101,7 @@ class OpenFile:
         """The size as this mount sees it: that of the contents while they are ahead of the attribute object."""
         if self.fd is not None and (self.dirty or self.removed):
             return os.fstat(self.fd).st_size
-        return self.known.size
+        return self.known.size if self.draft is None else max(self.known.size, self.draft.end)
 
     def told_by_size(self, offset: int) -> bool:
         """Whether the size of the contents is going to differ from the attribute object's when a write there changed
@@ -143,6 +150,10 @@ class Handle:
     """Opened for reading and writing, as a mapping that writes needs it."""
     thread: int = 0
     """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
+    keeps_pages: bool = True
+    """Whether what the kernel has cached of the contents is still good."""
+    rebases: int = 0
+    """Those of the file when it was opened."""
 
 
 class Files:
@@ -162,6 +173,8 @@ class Files:
         self.names: Final = names
         self.now_ns: Final = now_ns
         self._contents = contents
+        self.stores: Final = {b"", contents.identity}
+        """Those whose contents this mount can use."""
         self._open: dict[int, OpenFile] = {}
         self.longer: Final[set[int]] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
@@ -207,8 +220,8 @@ class Files:
     # --- attributes -------------------------------------------------------------------------------------------------
 
     def is_here(self, attributes: fattr3) -> bool:
-        """Whether the contents of a file are in this mount's store, or in none yet."""
-        return not attributes.store or attributes.store == self._contents.identity
+        """Whether the contents of a file are in a store of this mount's, or in none yet."""
+        return attributes.store in self.stores
 
     def learn(self, attributes: fattr3 | None, asked: float) -> None:
         """Take note of attributes that the service gave (``asked``: when, by the cache's clock)."""
@@ -259,10 +272,10 @@ class Files:
         """The same for a GETATTR, which is about the object alone.
 
         What a quorum says is no more was there when its id was heard of, and ids are never used again: nobody is going
-        to need its contents, except through a handle.
+        to need its contents, except through a handle, or for another request that the removal has overtaken.
         """
         file = self._open.get(obj)
-        in_use = file is not None and (file.handles or file.fd is not None)
+        in_use = file is not None and (file.handles or file.users > 1 or file.fd is not None)
         if status is nfsstat3.NFS3ERR_STALE and is_file(obj) and not in_use:
             self._dispose(obj, self._contents.discard)
         self.check(status, obj)
@@ -296,7 +309,7 @@ class Files:
         """Contents, a listing or a link were read; relatime decides whether that shows."""
         now_ns = self.now_ns()
         if relatime_due(self.seen_here(attributes), now_ns):
-            _remember(self._atimes, attributes.fileid, now_ns)
+            remember(self._atimes, attributes.fileid, now_ns)
 
     # --- removal ----------------------------------------------------------------------------------------------------
 
@@ -341,7 +354,7 @@ class Files:
 
     def directory_removed(self, attributes: fattr3) -> None:
         """A directory went away: programs may still be in it, or have it open, and look at it."""
-        _remember(self._directories, attributes.fileid, attributes, REMOVED_MAX)
+        remember(self._directories, attributes.fileid, attributes, REMOVED_MAX)
 
     def removed_directory(self, obj: int) -> fattr3 | None:
         """The last attributes of a directory that this mount removed, while the kernel knows it."""
@@ -356,11 +369,17 @@ class Files:
         self.removed(file.object, file.known)
 
 
-def _remember(values: OrderedDict[int, T], obj: int, value: T, values_max: int = TIMES_MAX) -> None:
+def remember(values: OrderedDict[int, T], obj: int, value: T, values_max: int = TIMES_MAX) -> None:
+    """Keep a value, and forget the oldest if there are too many."""
     values[obj] = value
     values.move_to_end(obj)
     if len(values) > values_max:
         values.popitem(last=False)
+
+
+def may_read(attributes: fattr3, who: Credentials) -> bool:
+    """Whether the mode of a file lets somebody read it, or run it."""
+    return is_superuser(who) or bool(granted(attributes.mode, attributes.uid, attributes.gid, who) & (READ | EXECUTE))
 
 
 def may_write(attributes: fattr3, who: Credentials) -> bool:

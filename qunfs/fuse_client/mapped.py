@@ -53,10 +53,15 @@ def time_is_set(file: OpenFile, threads: Iterable[int]) -> Iterator[None]:
 
 
 def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size: int) -> bool:
+    """:func:`is_write_back` for local contents."""
+    return bool(file.time_stands_until) and is_write_back(file, writer, os.fstat(fd).st_size, offset, size)
+
+
+def is_write_back(file: OpenFile, writer: Credentials, length: int, offset: int, size: int) -> bool:
     """Whether a write is most likely of pages that changed before the file's time was set; if not, the next aren't."""
     if not file.time_stands_until:
         return False
-    end, length = offset + size, os.fstat(fd).st_size
+    end = offset + size
     pages = offset % mmap.PAGESIZE == 0 and (end == length or (end < length and end % mmap.PAGESIZE == 0))
     if pages and time.monotonic() < file.time_stands_until and not file.removed:
         return mode_once_written(file.known, writer) == file.known.mode

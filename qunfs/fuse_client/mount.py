@@ -23,6 +23,7 @@ from qunfs.fuse_client import interrupts
 from qunfs.fuse_client.contents import ContentStore, raise_descriptor_limit
 from qunfs.fuse_client.gathering import gathering
 from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.replication import BlockAccess, replicating
 from qunfs.nfs.service import MetadataService
 from qunfs.processes import followed
 from qunfs.protocol.model.errors import LocalError
@@ -81,12 +82,13 @@ async def serve(
     on_ready: Callable[[], None] = lambda: None,
     give_up: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
     client: HoldingClient | None = None,
+    blocks: BlockAccess | None = None,
 ) -> None:
     """Mount, and serve until unmounted from outside or cancelled; unmounted it is in any case when this returns.
 
     ``on_ready`` is called once the kernel talks to the mount, ``give_up`` with a task that waits for the service on
     behalf of a program that is being killed.  ``client`` is the one beneath the service, for delegations.
-    Raises LocalError when it cannot be mounted.
+    With ``blocks``, contents are replicated.  Raises LocalError when it cannot be mounted.
     """
     if not _one_session.acquire(blocking=False):
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
@@ -96,7 +98,10 @@ async def serve(
         store = ContentStore(contents)
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
-            async with gathering(client, mode, contents, store.identity) as gathered:
+            async with (
+                gathering(client, mode, contents, store.identity) as gathered,
+                replicating(blocks, contents) as replication,
+            ):
                 await gathered.recover(service, store)
                 operations = QunfsOperations(
                     service,
@@ -105,6 +110,7 @@ async def serve(
                     entry_timeout=options.entry_timeout,
                     revalidate=options.revalidate,
                     gathering=gathered,
+                    replication=replication,
                 )
                 await _Session(operations, mountpoint, give_up).run(options, on_ready)
         finally:

@@ -6,7 +6,7 @@ The handlers pass the work on:
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
-* ``file_io``: contents
+* ``file_io``, ``replicated_io``: contents
 * ``gathering``: updates that reach the replicas later
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
@@ -41,6 +41,8 @@ from qunfs.fuse_client.name_cache import NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
+from qunfs.fuse_client.replicated_io import ReplicatedIO
+from qunfs.fuse_client.replication import Replication
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
@@ -66,6 +68,7 @@ class QunfsOperations(pyfuse3.Operations):
         entry_timeout: float = 1.0,
         revalidate: bool = True,
         gathering: Gathering | None = None,
+        replication: Replication | None = None,
     ) -> None:
         """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
         super().__init__()
@@ -87,7 +90,11 @@ class QunfsOperations(pyfuse3.Operations):
         self._last_lookup = LastLookup(self._cache.now)
         caches = CacheUpdates(files, directories)
 
-        self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
+        self._replication = replication
+        if replication is None:
+            self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
+        else:
+            self._io = ReplicatedIO(service, contents, files, void_in_kernel, replication, revalidate=revalidate)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._io, self._handles
@@ -119,6 +126,8 @@ class QunfsOperations(pyfuse3.Operations):
     @prompt_handler
     def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
         room = self._contents.statvfs()
+        if self._replication is not None:
+            room = self._replication.statvfs(room)
         data = pyfuse3.StatvfsData()
         for name in ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail", "f_files", "f_ffree", "f_favail"):
             setattr(data, name, getattr(room, name))
@@ -267,15 +276,25 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
         handle.credentials = caller_of(ctx, credentials)
-        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags))
+        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags), keep_cache=handle.keeps_pages)
 
-    @prompt_handler
-    def read(self, fh: int, off: int, size: int) -> bytes:
-        return self._io.read(self._handles[fh], off, size)
+    @handler
+    async def read(self, fh: int, off: int, size: int) -> bytes:
+        handle = self._handles[fh]
+        if self._replication is None:
+            return self._io.read(handle, off, size)
+        with interruptible(handle.thread):
+            return await self._io.fetch_and_read(handle, off, size)
 
-    @prompt_handler
-    def write(self, fh: int, off: int, buf: bytes) -> int:
-        return self._io.write(self._handles[fh], off, buf)
+    @handler
+    async def write(self, fh: int, off: int, buf: bytes) -> int:
+        handle = self._handles[fh]
+        if self._replication is None:
+            return self._io.write(handle, off, buf)
+        with interruptible(handle.thread):
+            await self._io.make_room(handle.file)
+            async with handle.file.lock:
+                return self._io.write(handle, off, buf)
 
     @handler
     async def flush(self, fh: int) -> None:

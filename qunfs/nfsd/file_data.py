@@ -16,14 +16,16 @@ import trio
 from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import GONE, StatusError, check
+from qunfs.fuse_client.file_io import FileIO
 from qunfs.fuse_client.files import Files, Handle, OpenFile
 from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.name_cache import NameCache
+from qunfs.fuse_client.replicated_io import ReplicatedIO
+from qunfs.fuse_client.replication import Replication
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
 from qunfs.nfsd.statuses import EXPECTED, status_of
-from qunfs.nfsd.synced_io import SyncedIO
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
@@ -40,15 +42,28 @@ Permit = Callable[[Credentials, fattr3], None]
 class FileData:
     """Reads, writes and sizes.  Methods raise what :mod:`statuses` expects."""
 
-    def __init__(self, service: MetadataService, contents: ContentStore, gathering: Gathering | None = None) -> None:
+    def __init__(
+        self,
+        service: MetadataService,
+        contents: ContentStore,
+        gathering: Gathering | None = None,
+        replication: Replication | None = None,
+    ) -> None:
         self._service = service
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         self._files = Files(contents, self._cache, NameCache(lifetime_s=0.0, now=self._cache.now), gathering=gathering)
-        self._io = SyncedIO(service, contents, self._files, self._change_verifier)
+        self._contents, self._replication = contents, replication
+        parts = (service, contents, self._files, self._files.longer.discard)
+        self._io = FileIO(*parts) if replication is None else ReplicatedIO(*parts, replication)
+        self._io.on_lost_writes = self._change_verifier
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
-        self.statvfs: Final = contents.statvfs
         self.verifier = os.urandom(VERIFIER_BYTES)
+
+    def statvfs(self) -> os.statvfs_result:
+        """The room for contents."""
+        local = self._contents.statvfs()
+        return local if self._replication is None else self._replication.statvfs(local)
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
         """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""
@@ -66,7 +81,7 @@ class FileData:
         """Bytes from an offset; fewer only at the end."""
         async with self._opened(who, obj, os.O_RDONLY, _require_readable) as handle:
             count = min(count, handle.file.size - offset)
-            data = self._io.read(handle, offset, count) if count > 0 else b""
+            data = await self._io.fetch_and_read(handle, offset, count) if count > 0 else b""
             return data, self._now(handle.file)
 
     async def write(self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool) -> tuple[bool, wcc_data]:
@@ -75,6 +90,7 @@ class FileData:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
         async with self._opened(who, obj, os.O_RDWR, _require_writable) as handle:
             file = handle.file
+            await self._io.make_room(file)
             stable = stable or (file not in self._unstable and len(self._unstable) >= UNSTABLE_FILES_MAX)
             async with file.lock:  # no kernel keeps it apart from a truncation
                 before = self._now(file)

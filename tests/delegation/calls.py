@@ -56,6 +56,10 @@ def chmod(obj: int, mode: int) -> Call:
     return _update("attr.setattr", (changes_of(sattr3(mode=mode)), None), obj)
 
 
+def commit(obj: int) -> Call:
+    return _update("attr.commit", (changes_of(sattr3(size=0)), None, None, 0, b"", 0), obj)
+
+
 def setxattr(obj: int, value: bytes) -> Call:
     return _update("attr.setxattr", (b"user.x", value, 0), obj)
 

@@ -15,6 +15,7 @@ from tests.delegation.calls import (
     USER,
     by,
     chmod,
+    commit,
     create,
     file,
     link,
@@ -36,6 +37,11 @@ def test_by_default_only_open_files_are_gathered(stage: Stage) -> None:
     holder.client.deferred.append(FILE)
     assert holder.knows(chmod(FILE, 0o600))
     assert not holder.knows(create(DIR, b"new"))
+
+
+def test_a_root_is_never_gathered(holder: Actor) -> None:
+    assert holder.knows(chmod(FILE, 0o600))
+    assert not holder.knows(commit(FILE))
 
 
 def test_what_the_journal_refuses_is_not_gathered(holder: Actor) -> None:

@@ -1,0 +1,57 @@
+"""Fetches the blocks that a program is about to read, the more the longer it has read in order."""
+
+import contextlib
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from qunfs.blocks.draft import Draft
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.protocol.model.errors import QunfsError
+
+AHEAD_MAX: Final = 24
+"""Blocks: 6 MiB keep a gigabit link busy up to a round trip of 50 ms."""
+_TOGETHER: Final = 8
+_RUNS_MAX: Final = 256
+
+
+@dataclass(slots=True)
+class _Run:
+    """Reads in order, as indices of blocks."""
+
+    first: int
+    last: int
+    asked: int
+
+
+class ReadAhead:
+    """For all files of a mount."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+        self._runs: OrderedDict[int, _Run] = OrderedDict()
+
+    def reading(self, obj: int, draft: Draft, offset: int, size: int) -> None:
+        """A read is about to begin."""
+        if draft.base.size <= BLOCK_BYTES:
+            return
+        first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
+        run = self._runs.pop(obj, None)
+        if run is None or abs(first - run.last) > _TOGETHER:  # the kernel's reads overtake each other
+            run = _Run(first, last, first)
+        self._runs[obj] = run
+        if len(self._runs) > _RUNS_MAX:
+            self._runs.popitem(last=False)
+        run.last = max(run.last, last)
+        ahead = min(AHEAD_MAX, 2 * (run.last - run.first))
+        while run.asked < min(run.last + ahead, (draft.base.size - 1) // BLOCK_BYTES):
+            indices = range(run.asked + 1, run.asked + 1 + min(max(ahead, 1), _TOGETHER))
+            self._nursery.start_soon(_fetch, draft, indices)
+            run.asked = indices[-1]
+
+
+async def _fetch(draft: Draft, indices: range) -> None:
+    with contextlib.suppress(OSError, QunfsError):  # the read itself is going to fail
+        await draft.prefetch(indices)

@@ -1,0 +1,55 @@
+"""What a mount or an NFS server needs for replicated contents."""
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+
+from qunfs.blocks.cache import DISK_BYTES, BlockCache
+from qunfs.blocks.sealing import Seal
+from qunfs.blocks.vault import Servers, Vault
+
+Room = Callable[[], tuple[int, int] | None]
+"""The total and the free bytes for contents, if known."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlockAccess:
+    """The way to a cluster's blocks."""
+
+    servers: Servers
+    seal: Seal
+    room: Room
+    cache_bytes: int = DISK_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Replication:
+    """The same with an open cache, and a place for work in the background."""
+
+    vault: Vault
+    room: Room
+    nursery: trio.Nursery
+
+    def statvfs(self, local: os.statvfs_result) -> os.statvfs_result:
+        """The figures of the local disk, with the block servers' bytes in place of its own."""
+        room = self.room()
+        if room is None:
+            return local
+        total, free = (size // local.f_frsize for size in room)
+        return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
+
+
+@contextlib.asynccontextmanager
+async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator[Replication | None]:
+    """With the cache in a contents folder; None where contents are local."""
+    if access is None:
+        yield None
+        return
+    with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
+        async with trio.open_nursery() as nursery:
+            yield Replication(Vault(access.servers, access.seal, cache), access.room, nursery)
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,99 @@
+"""Mounts without a kernel, on a namespace and blocks in memory."""
+
+import contextlib
+import errno
+import os
+import random
+
+import pytest
+import trio
+
+from qunfs.blocks.sealing import Seal
+from qunfs.blocks.vault import Vault
+from qunfs.fuse_client.attributes import AttributeCache
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.fuse_client.file_io import FileIO
+from qunfs.fuse_client.files import Files
+from qunfs.fuse_client.name_cache import NameCache
+from qunfs.fuse_client.replicated_io import ReplicatedIO
+from qunfs.fuse_client.replication import Replication
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
+from tests.fuse.namespace import new_core
+
+SEAL = Seal(bytes(range(32)))
+SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(1001, 1001)
+
+
+class Blocks:
+    def __init__(self):
+        self.kept, self.sent, self.gets, self.is_full = {}, 0, 0, False
+
+    async def put(self, blocks):
+        await trio.lowlevel.checkpoint()
+        if self.is_full:
+            raise OSError(errno.ENOSPC, "full")
+        self.kept.update(blocks)
+        self.sent += len(blocks)
+
+    async def get(self, names):
+        await trio.lowlevel.checkpoint()
+        self.gets += 1
+        if not self.kept.keys() >= set(names):
+            raise OSError(errno.EIO, "gone")
+        return [self.kept[name] for name in names]
+
+
+class Mount:
+    def __init__(self, core, store, replication):
+        self.core, self.store = core, store
+        self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
+        cache = AttributeCache(1.0)
+        self.files = Files(store, cache, NameCache(lifetime_s=1.0, now=cache.now), lambda: core.state.now)
+        parts = (self.service, store, self.files, lambda obj: None)
+        self.io = ReplicatedIO(*parts, replication) if replication else FileIO(*parts)
+
+    async def create(self, name=b"f", mode=0o666):
+        new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)
+        return (await self.service.create(SUPERUSER, ROOT, name, createmode3.GUARDED, new)).obj
+
+    async def open(self, obj, flags=os.O_RDWR, who=ALICE):
+        return await self.io.open(obj, flags, who)
+
+    async def write(self, handle, offset, data):
+        await self.io.make_room(handle.file)
+        async with handle.file.lock:
+            self.io.write(handle, offset, data)
+
+    async def put(self, obj, data, offset=0, flags=os.O_WRONLY, who=ALICE):
+        handle = await self.open(obj, flags, who)
+        await self.write(handle, offset, data)
+        await self.io.release(handle)
+
+    async def get(self, obj, who=ALICE):
+        handle = await self.open(obj, os.O_RDONLY, who)
+        try:
+            return await self.io.fetch_and_read(handle, 0, handle.file.size + 1)
+        finally:
+            await self.io.release(handle)
+
+
+@pytest.fixture
+def blocks():
+    return Blocks()
+
+
+@pytest.fixture
+async def mount(tmp_path, nursery, blocks):
+    core, numbers = new_core(), iter(range(2, 100))
+    with contextlib.ExitStack() as stack:
+
+        def make(replicated=True, store=None):
+            number = next(numbers)
+            store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
+            replication = Replication(Vault(blocks, SEAL), lambda: None, nursery) if replicated else None
+            return Mount(core.other_client(number), store, replication)
+
+        yield make

@@ -1,0 +1,68 @@
+"""Trees, drafts, sealing and the cache."""
+
+import random
+
+import pytest
+
+from qunfs.blocks.cache import BlockCache
+from qunfs.blocks.draft import Draft
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.blocks.vault import Vault
+from qunfs.objects.codes import FILE_BYTES_MAX
+from qunfs.objects.contents import is_root
+from tests.contents.conftest import SEAL
+
+
+@pytest.mark.parametrize("origin", [0, 254 * BLOCK_BYTES, (256**2 - 2) * BLOCK_BYTES, FILE_BYTES_MAX - 7 * BLOCK_BYTES])
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
+    chance, model = random.Random(seed), bytearray()
+    draft = Draft(Vault(blocks, SEAL, BlockCache(memory_bytes=0)))
+    draft.write(0, b"first" if origin else b"")
+    for _ in range(120):
+        at = max(0, chance.randrange(5) * BLOCK_BYTES + chance.randrange(-20, 20))
+        length, step = chance.choice([1, 7, 30, BLOCK_BYTES, BLOCK_BYTES + 9]), chance.random()
+        if step < 0.7:
+            data = chance.randbytes(length) if step < 0.55 else bytes(length)
+            draft.write(origin + at, data)
+            model = model.ljust(at, b"\0")
+            model[at : at + length] = data
+        elif step < 0.85:
+            draft.begin_at(await draft.store())
+        else:
+            draft.begin_at(await draft.store(origin + at))
+            model = model.ljust(at, b"\0")[:at]
+        assert is_root(*draft.base)
+        assert await draft.read(origin, 7 * BLOCK_BYTES) == model
+        assert await draft.read(origin + at + 3, 11) == model[at + 3 : at + 14]
+    assert not origin or await draft.read(0, 5) == b"first"
+
+
+async def test_the_format_of_blocks_and_trees_stays(blocks):
+    draft = Draft(Vault(blocks, SEAL))
+    draft.write(3, b"known text\0")
+    draft.write(300 * BLOCK_BYTES + 3, b"known text")
+    draft.write(5 * BLOCK_BYTES, bytes(BLOCK_BYTES))
+    assert (await draft.store()).root.hex() == "02d6e2389cbd42478caf04ea0760326110e2a5b39a81817fd7e3f9ac0935fd1062"
+    assert len(blocks.kept) == 1 + 3  # equal blocks are one, zeros are none
+    assert not any(b"known" in sealed for sealed in blocks.kept.values())
+
+
+@pytest.mark.parametrize("sealed", [b"", bytes(20), bytes(64), Seal(bytes(32)).seal(b"text")])
+def test_what_the_key_has_not_sealed_is_an_error(sealed):
+    with pytest.raises(Damaged):
+        SEAL.open(sealed)
+
+
+def test_the_cache_is_bounded_keeps_what_is_used_and_never_mixes_up(tmp_path):
+    chance, cache = random.Random(1), BlockCache(tmp_path, 200_000, 0)
+    plain = {b"%d" % number: chance.randbytes(chance.randrange(1, 9000)) for number in range(300)}
+    for name in plain:
+        cache.add(name, plain[name])
+        assert cache.get(b"0") == plain[b"0"]
+        other = chance.choice(list(plain))
+        assert cache.get(other) in (None, plain[other])
+    assert 100_000 < sum(len(plain[name]) for name in plain if name in cache) <= 200_000
+    cache.close()
+    assert not list(tmp_path.iterdir())

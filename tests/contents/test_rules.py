@@ -1,0 +1,171 @@
+"""The rules of docs/contents.md, between mounts."""
+
+import os
+import random
+
+import pyfuse3
+import pytest
+import trio
+
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.fuse_client import replicated_io
+from qunfs.fuse_client.errors import StatusError
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects.contents import FRESH_NS
+from qunfs.objects.ids import ROOT
+from tests.contents.conftest import ALICE, BOB, SUPERUSER
+
+
+async def test_writers_interleave_by_ranges(mount):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await one.put(obj, b"......")
+    handle = await one.open(obj)
+    await one.write(handle, 1, b"11")
+    await two.put(obj, b"22", 2)
+    await one.io.release(handle)
+    assert await two.get(obj) == await one.get(obj) == b".112.."
+
+
+async def test_a_commit_keeps_a_size_that_another_has_set(mount):
+    one, two = mount(), mount()
+    obj = await one.create()
+    handle = await one.open(obj)
+    await one.write(handle, 0, b"1")
+    await two.io.resize((await two.open(obj)).file, sattr3(size=3), ALICE)
+    await one.io.release(handle)
+    assert await two.get(obj) == b"1\0\0"
+
+
+async def test_a_second_attempt_sends_whole_blocks_no_more(mount, blocks):
+    one, two, data = mount(), mount(), random.Random(1).randbytes(4 * BLOCK_BYTES)
+    obj = await one.create()
+    one.core.before_update.append(lambda: two.put(obj, b"2"))
+    await one.put(obj, data, BLOCK_BYTES)
+    assert blocks.sent <= 4 + 1 + 3
+    assert await mount().get(obj) == b"2".ljust(BLOCK_BYTES, b"\0") + data
+
+
+async def test_a_busy_writer_does_not_starve_another(mount, nursery):
+    one, two = mount(), mount()
+    obj = await one.create()
+    handle = await one.open(obj)
+
+    async def hammer():
+        for number in range(10**6):
+            await one.write(handle, 0, b"%6d" % number)
+            await one.io.flush(handle.file)
+
+    nursery.start_soon(hammer)
+    await two.put(obj, b"2", 6)
+    assert (await two.get(obj))[6:] == b"2"
+
+
+async def test_blocks_are_stored_again_after_a_long_sleep(mount, blocks):
+    one, data = mount(), b"x" * BLOCK_BYTES
+    obj = await one.create()
+    handle = await one.open(obj)
+    await one.write(handle, 0, data)
+
+    async def sleep():
+        one.core.state.now += FRESH_NS + 1
+        blocks.kept.clear()
+
+    one.core.before_update.append(sleep)
+    await one.io.resize(handle.file, sattr3(size=len(data)), ALICE)
+    assert await mount().get(obj) == data
+
+
+async def test_only_readers_get_the_root(mount):
+    one = mount()
+    obj = await one.create(mode=0o602)
+    await one.put(obj, b"secret")
+    refused = await one.service.contents(BOB, obj)
+    assert (refused.status, refused.root) == (nfsstat3.NFS3ERR_ACCES, b"")
+    with pytest.raises(StatusError):
+        await one.get(obj, BOB)
+    await mount().put(obj, b"!", flags=os.O_WRONLY | os.O_APPEND, who=BOB)
+    assert await one.get(obj) == b"secret!"
+
+
+async def test_a_refused_write_stays_until_there_is_room(mount, blocks):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await one.put(obj, b"old")
+    handle, blocks.is_full = await one.open(obj), True
+    await one.write(handle, 0, b"newer")
+    with pytest.raises(OSError, match="full"):
+        await one.io.fsync(handle)
+    assert await two.get(obj) == b"old"
+    blocks.is_full = False
+    await one.io.fsync(handle)
+    assert await two.get(obj) == b"newer"
+
+
+async def test_the_kernel_keeps_only_pages_of_the_present_root(mount):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await one.put(obj, b"old")
+    assert (await one.open(obj)).keeps_pages
+    await two.put(obj, b"new")
+    first, second = await one.open(obj), await one.open(obj)
+    assert (first.keeps_pages, second.keeps_pages) == (False, False)
+    await one.io.release(first)
+    assert (await one.open(obj)).keeps_pages
+
+
+async def test_local_files_stay_local_until_they_are_truncated(mount):
+    before, other = mount(replicated=False), mount()
+    obj = await before.create()
+    await before.put(obj, b"local")
+    after = mount(store=before.store)
+    await after.put(obj, b"L")
+    assert await after.get(obj) == b"Local"
+    with pytest.raises(pyfuse3.FUSEError, match="remote"):
+        await other.get(obj)
+    await after.put(obj, b"shared", flags=os.O_WRONLY | os.O_TRUNC)
+    assert await other.get(obj) == b"shared"
+    assert not after.store.has(obj)
+
+
+async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
+    one, local = mount(), mount(replicated=False)
+    obj = await one.create()
+    await one.put(obj, b"shared")
+    with pytest.raises(pyfuse3.FUSEError, match="remote"):
+        await local.get(obj)
+    await local.put(obj, b"local", flags=os.O_WRONLY | os.O_TRUNC)
+    assert (await one.service.contents(ALICE, obj)).root == b""
+
+
+@pytest.mark.parametrize("files", [1, 12])
+@pytest.mark.parametrize("removed", [False, True])
+async def test_memory_is_bounded(mount, monkeypatch, files, removed):
+    monkeypatch.setattr(replicated_io, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
+    monkeypatch.setattr(replicated_io, "HELD_MAX", 4 * BLOCK_BYTES)
+    one, piece = mount(), random.Random(1).randbytes(100_000)
+    handles = [await one.open(await one.create(b"%d" % number)) for number in range(files)]
+    for number in range(files * removed):
+        await one.service.remove(SUPERUSER, ROOT, b"%d" % number)
+    for turn in range(16):
+        for handle in handles:
+            await one.write(handle, turn * len(piece), piece)
+            assert sum(each.file.draft.held for each in handles) < min(5, 3 * files) * BLOCK_BYTES
+    for handle in handles:
+        assert await one.io.fetch_and_read(handle, 0, 10**7) == 16 * piece
+
+
+async def test_a_file_that_stays_open_is_written_back(autojump_clock, mount):
+    one = mount()
+    obj = await one.create()
+    await one.write(await one.open(obj), 0, b"a line")
+    await trio.sleep(replicated_io.WRITE_BACK_S + 1)
+    assert await mount().get(obj) == b"a line"
+
+
+async def test_cached_blocks_cost_no_message(mount, blocks):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await one.put(obj, b"text")
+    assert [await each.get(obj) for each in (one, two, two)] == [b"text"] * 3
+    assert blocks.gets == 1

@@ -1,0 +1,57 @@
+"""Broken roots."""
+
+from qunfs.blocks import tree
+from qunfs.delegation import holder
+from qunfs.fuse_client.roots import Roots
+from qunfs.objects import contents
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/contents.md, the rules"
+TESTS = "tests/contents/test_rules.py"
+
+
+async def _unchanged(_owner: object, first: object, _second: object) -> object:
+    return first
+
+
+@mutant("a commit needs the old root", WHERE, f"{TESTS}::test_writers_interleave_by_ranges")
+def commits_replace_any_root() -> None:
+    """The slower writer undoes the other's ranges."""
+    returns(contents._require_unchanged, None)
+
+
+@mutant("a commit needs the old size", WHERE, f"{TESTS}::test_a_commit_keeps_a_size_that_another_has_set")
+def commits_replace_any_size() -> None:
+    """Zeros at the end do not show in the root, and are lost."""
+    wrap(contents._require_unchanged, lambda real, node, root, _: real(node, root, node.attributes.size))
+
+
+@mutant("a root's blocks are fresh", WHERE, f"{TESTS}::test_blocks_are_stored_again_after_a_long_sleep")
+def late_roots_are_taken() -> None:
+    """A suspended client names collected blocks."""
+    returns(contents._require_fresh, None)
+
+
+@mutant("commits are not gathered", WHERE, "tests/delegation/test_gathering.py::test_a_root_is_never_gathered")
+def roots_are_gathered() -> None:
+    """A close returns before anybody else can read the file."""
+    returns(holder._names_blocks, False)
+
+
+@mutant("only readers get the root", WHERE, f"{TESTS}::test_only_readers_get_the_root")
+def everybody_gets_the_root() -> None:
+    """Any client reads any file."""
+    returns(contents._require_reader, None)
+
+
+@mutant("a busy writer pauses", WHERE, f"{TESTS}::test_a_busy_writer_does_not_starve_another")
+def writers_never_pause() -> None:
+    """Who has lost once loses for ever."""
+    replace(Roots._let_others_commit, _unchanged)
+
+
+@mutant("a tree ends with its file", WHERE, "tests/contents/test_drafts.py::test_a_draft_is_like_an_array_of_bytes")
+def truncated_bytes_stay() -> None:
+    """They come back when the file grows."""
+    replace(tree.truncated, _unchanged)
