@@ -12,7 +12,7 @@ GROUPS: Final = ("client", "server", "bench")
 """Modules with several commands, which their ``app`` has."""
 COMMANDS: Final = (
     *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "rebuild", "fsck"),
-    *("dump", "load", "bundle", "demo"),
+    *("dump", "load", "bundle", "demo", "completion"),
     *GROUPS,
 )
 """Each is a module of this package; if it is no group, the command is a function of the same name in it."""
