@@ -103,6 +103,7 @@ def temporary_system(
     where: Path | None = None,
     on_step: Callable[[str], object] = _nobody,
     mount_options: str = "",
+    contents: str = "local",
 ) -> Iterator[System]:
     """A fresh system below ``where`` (the usual temporary directory by default), mounted for the block.
 
@@ -110,7 +111,7 @@ def temporary_system(
     when it cannot be set up.  To be used inside :func:`interruptible`: however the block ends, the system is taken
     down and its directory removed.
     """
-    with temporary_replicas(b, durability, where, on_step) as system:
+    with temporary_replicas(b, durability, where, on_step, contents=contents) as system:
         on_step("mounting")
         mount(system, mount_options)
         yield system
@@ -127,6 +128,7 @@ def temporary_replicas(
     module: str = processes.SERVE,
     arguments: Sequence[str] = (),
     amend: Callable[[Cluster], Cluster] = _as_it_is,
+    contents: str = "local",
 ) -> Iterator[System]:
     """The same without a mount; ``module`` runs each replica, with ``arguments`` besides the durability.
 
@@ -137,10 +139,14 @@ def temporary_replicas(
         mountpoint.mkdir()
         scratch.mkdir()
         on_step("making keys and certificates")
-        made = amend(cluster.create(directory / "cluster", b=b, clients=clients))
+        made = amend(cluster.create(directory / "cluster", b=b, clients=clients, contents=contents))
         on_step(f"starting the replicas, {made.n} of them")
         system = System(directory, made, mountpoint, scratch, durability)
         processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=module)
+        if made.replicates_contents and module == processes.SERVE:
+            from qunfs.block_server.supervisor import require_running
+
+            require_running(made, range(made.n))
         yield system
 
 

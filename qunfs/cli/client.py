@@ -1,5 +1,6 @@
 """``qunfs client``: clients that come, go and get other keys."""
 
+import re
 import shlex
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
@@ -125,6 +126,41 @@ def rotate(first: First, second: Second = None) -> None:
     loaded = changing.rotate_client(directory, name)
     await_clients(loaded)  # or the replicas would refuse all of them before they know
     _spread(loaded, f"client {name} has other keys", RECONNECT_SECONDS)
+
+
+@app.command()
+def quota(
+    first: First,
+    second: Second = None,
+    *,
+    size: Annotated[str, typer.Option("--size", metavar="SIZE", help="Bytes, with K, M, G or T if you like; or none.")],
+) -> None:
+    """Limit a client's replicated contents.
+
+    Beyond the limit its writes fail with EDQUOT.  Copies do not count; garbage does, until it is collected.
+
+    \b
+    Example:
+      qunfs client quota c carol --size 20G
+      qunfs client quota c carol --size none
+
+    Exit codes: 0 set, 1 not set, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    """
+    from qunfs.cluster import changing
+
+    directory, name = directory_and(first, second)
+    limit = None if size == "none" else _bytes(size)
+    loaded = changing.set_quota(directory, name, limit)
+    _spread(loaded, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
+
+
+def _bytes(text: str) -> int:
+    from qunfs.cluster.file import BYTES_MAX
+
+    found = re.fullmatch(r"([0-9]{1,19})(?:([KMGT])(?:I?B)?)?", text.upper())
+    if found is None:
+        raise LocalError(f"--size: {text!r} is no size; give for example 500M, 20G or none")
+    return min(BYTES_MAX, int(found[1]) << 10 * " KMGT".index(found[2] or " "))
 
 
 def _spread(loaded: "Cluster", done: str, pause_s: float = 0.0) -> None:

@@ -1,13 +1,22 @@
 """``qunfs init``: make a cluster."""
 
 import shlex
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from qunfs.cli.enable_contents import tell_of_contents
 from qunfs.cli.output import counted, say
 from qunfs.protocol.model.errors import LocalError
+
+
+class Contents(StrEnum):
+    """Where the bytes of files are kept."""
+
+    LOCAL = "local"
+    REPLICATED = "replicated"
 
 
 def init(
@@ -26,6 +35,9 @@ def init(
     clients: Annotated[
         str, typer.Option(metavar="NAMES", help="How many clients, or their names with commas between them.")
     ] = "4",
+    contents: Annotated[
+        Contents, typer.Option(help="local: a file's bytes stay with its writer; replicated: the servers keep them.")
+    ] = Contents.LOCAL,
 ) -> None:
     """Make a cluster.
 
@@ -35,6 +47,7 @@ def init(
     \b
     Example:
       qunfs init c -b 1
+      qunfs init c --contents replicated
       qunfs init c -b 1 --servers a:9000,b:9000,c:9000,d:9000,e:9000,f:9000
 
     Exit codes: 0 made, 1 not made (DIR is in use, or the numbers make no cluster), 2 wrong usage.
@@ -47,10 +60,13 @@ def init(
         t=faulty,
         addresses=None if servers is None else parse_addresses(servers),
         clients=int(clients) if clients.isdecimal() else [name.strip() for name in clients.split(",")],
+        contents=contents.value,
     )
     names = ", ".join(client.name for client in made.clients[:4]) + (", ..." if len(made.clients) > 4 else "")
     where = f"{made.servers[0].host}:{made.servers[0].port}" + (" and following" if made.n > 1 else "")
     say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
+    if made.replicates_contents:
+        tell_of_contents(made)
     quoted = shlex.quote(str(directory))
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
     if elsewhere:

@@ -19,7 +19,7 @@ def serve(
     """Run one replica.
 
     It stays in the foreground until SIGTERM or Ctrl-C.  This is what "up" starts for each replica, and what to run
-    on each machine of a cluster on several.
+    on each machine of a cluster on several.  With replicated contents it also runs the block server.
 
     \b
     Example:

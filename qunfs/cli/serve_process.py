@@ -3,9 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from qunfs.cli.output import log_to_standard_error
+
+if TYPE_CHECKING:
+    from qunfs.block_server.supervisor import Supervisor
+    from qunfs.cluster import Cluster
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,24 @@ def _is_number(word: str) -> bool:
     return word.isascii() and word.isdecimal() and len(word) < 10
 
 
+class _Blocks:
+    """The block server beside a replica, from the moment that the cluster has replicated contents."""
+
+    def __init__(self, request: ServeRequest) -> None:
+        self._request = request
+        self._supervisor: Supervisor | None = None
+
+    def follow(self, cluster: "Cluster") -> None:
+        if cluster.replicates_contents and self._supervisor is None:
+            from qunfs.block_server.supervisor import Supervisor
+
+            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability)
+
+    def stop(self) -> None:
+        if self._supervisor is not None:
+            self._supervisor.stop()
+
+
 def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
     from qunfs import cluster, processes
@@ -49,7 +71,16 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import service
 
         throttle = log_to_standard_error()
+        blocks = _Blocks(request)
         try:
-            return service.run(loaded, request.server, durability=request.durability, accept_loss=request.accept_loss)
+            blocks.follow(loaded)
+            return service.run(
+                loaded,
+                request.server,
+                durability=request.durability,
+                accept_loss=request.accept_loss,
+                on_reload=blocks.follow,
+            )
         finally:
+            blocks.stop()
             throttle.tell(at_the_end=True)

@@ -77,9 +77,18 @@ def up(
                 f"to change that: qunfs down {shlex.quote(str(directory))}, and up again"
             )
             break
-    _tell_of_older_files(loaded, running)
+    older = _tell_of_older_files(loaded, running)
     if running or len(here) < loaded.n:  # those just started have this machine's clock
         _tell_of_clocks(loaded)
+    if loaded.replicates_contents:
+        _await_blocks(loaded, [server for server in here if server not in older])
+
+
+def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
+    from qunfs.block_server.supervisor import require_running
+
+    require_running(loaded, servers)
+    say(f"{counted(len(servers), 'block server')} listen{'s' if len(servers) == 1 else ''}")
 
 
 def _tell_of_clocks(loaded: "Cluster") -> None:
@@ -109,16 +118,17 @@ def start(
     return lost
 
 
-def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> None:
-    """Say which replicas have not been told that cluster.toml has changed since they started."""
+def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
+    """Say and return which replicas have not been told that cluster.toml has changed since they started."""
     from qunfs import processes, reloading
 
     pids = {server: processes.replica_pid(loaded, server) or 0 for server in running}
     words = {server: reloading.last_word(loaded, server, pid) for server, pid in pids.items()}
-    older = [str(server) for server, word in words.items() if word is not None and word.version < loaded.version]
+    older = [server for server, word in words.items() if word is not None and word.version < loaded.version]
     if older:
-        who = f"replica{'s' if len(older) > 1 else ''} {', '.join(older)}"
+        who = f"replica{'s' if len(older) > 1 else ''} {', '.join(map(str, older))}"
         say(f"{who}: with an older cluster.toml; qunfs reload {shlex.quote(str(loaded.directory))}")
+    return older
 
 
 def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:

@@ -7,8 +7,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from qunfs.cluster.contents import any_key
 from qunfs.cluster.keys import PRIVATE
-from qunfs.cluster.model import FILE_NAME, Cluster, keys_directory
+from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster, keys_directory
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -27,6 +28,8 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> 
             cluster.client_tls(name)
             own = cluster.client_directory(name)
             _add_keys(archive, cluster, own, keys_directory(own, cluster.client(name).certificate_der))
+            if cluster.replicates_contents:
+                _add(archive, f"clients/{name}/{CONTENTS_KEY}", 0o600, f"{any_key(cluster).hex()}\n".encode())
         # last: whoever notices that it has changed finds the keys that it names
         _add(archive, FILE_NAME, 0o644, (cluster.directory / FILE_NAME).read_bytes())
     return packed.getvalue()

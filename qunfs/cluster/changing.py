@@ -16,13 +16,46 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.cluster import keys
+from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
 from qunfs.cluster.file import load, text_of
 from qunfs.cluster.keys import PRIVATE, give_to_owner, new_certificate, new_mac_key
 from qunfs.cluster.making import check_address, check_name, common_name
-from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, FRESH, Client, Cluster, Server, keys_directory
+from qunfs.cluster.model import (
+    CLIENTS_MAX,
+    CONTENTS_KEY,
+    FILE_NAME,
+    FRESH,
+    Client,
+    Cluster,
+    Server,
+    fingerprint_of,
+    keys_directory,
+    read_key,
+)
 from qunfs.net.tls import Peer
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError
+
+
+def enable_contents(directory: Path | str, key_file: Path | None = None) -> Cluster:
+    """A cluster with replicated contents, under a new key or that in a file; one that has them stays as it is."""
+    key = None if key_file is None else read_key(key_file)
+    with _changing(directory) as cluster:
+        if not cluster.replicates_contents:
+            return _commit(with_contents(cluster, key))
+        if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
+            raise LocalError(f"{cluster.directory} has another key already; make a cluster with local contents first")
+        return cluster
+
+
+def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
+    """A cluster in which a client may store so much; None for no limit."""
+    with _changing(directory) as cluster:
+        if not cluster.replicates_contents:
+            raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
+        old = cluster.client(name)
+        new = replace(old, quota_bytes=quota_bytes)
+        return _commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
@@ -41,6 +74,8 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
         index = max(client.index for client in cluster.clients) + 1
         with _new_keys(cluster, cluster.directory / "clients" / name) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("client", index)))
+            if cluster.replicates_contents:
+                give_key(fresh.parent, any_key(cluster))
             return _commit(cluster, clients=(*cluster.clients, Client(index, name, certificate_der, **allowed)))
 
 
@@ -52,10 +87,12 @@ def remove_client(directory: Path | str, name: str) -> Cluster:
         if not left:
             raise LocalError(f"{name} is the only client: add another one first, with: qunfs client add")
         changed = _commit(cluster, clients=left)
-        with contextlib.suppress(OSError):  # they are of no use to anybody any more
+        with contextlib.suppress(OSError, LocalError):  # they are of no use to anybody any more
             shutil.rmtree(own / FRESH, ignore_errors=True)
             for file in PRIVATE:
                 (own / file).unlink(missing_ok=True)
+            if changed.replicates_contents and any_key(changed):  # never what may be the last copy
+                (own / CONTENTS_KEY).unlink(missing_ok=True)
             own.rmdir()
         return changed
 
@@ -78,12 +115,14 @@ def rotate_server(directory: Path | str, server: int, address: tuple[str, int] |
         old = cluster.servers[server]
         host, port = address or (old.host, old.port)
         check_address(host, port)
-        if any((host, port) == (other.host, other.port) for other in cluster.servers if other is not old):
+        if any((host, port) in other.addresses for other in cluster.servers if other is not old):
             raise LocalError(f"another server has the address {host}:{port}; give server {server} one of its own")
         with _new_keys(cluster, own, old.certificate_der) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("server", server)))
-            new = Server(server, host, port, certificate_der, new_mac_key(fresh))
-            return _commit(cluster, servers=tuple(new if other is old else other for other in cluster.servers))
+            block_port = old.block_port if (host, port) == (old.host, old.port) else 0
+            new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port)
+            servers = tuple(new if other is old else other for other in cluster.servers)
+            return _commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
 
 
 def set_data_aside(cluster: Cluster, server: int) -> Path | None:

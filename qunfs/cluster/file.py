@@ -13,6 +13,7 @@ from qunfs.cluster.model import (
     CLIENTS_MAX,
     FILE_NAME,
     ID_MAX,
+    RESERVE_BYTES,
     Client,
     Cluster,
     Genesis,
@@ -29,6 +30,10 @@ from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums, rec
 
 FORMAT: Final = 1
 """The version of cluster.toml's layout."""
+FORMAT_REPLICATED: Final = 2
+"""With replicated contents, so that programs which know nothing of them refuse the file."""
+CONTENTS: Final = ("local", "replicated")
+BYTES_MAX: Final = 2**63 - 1
 VERSION_MAX: Final = 2**53
 """Of the content, which grows with each change; no program that reads JSON rounds this."""
 LEVELS_MAX: Final = 3
@@ -155,9 +160,9 @@ def load(directory: Path | str) -> Cluster:
         raise LocalError(f"{path}: {error.strerror}; name a cluster directory or make one with: qunfs init") from error
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
         raise LocalError(f"{path}: not TOML ({error}); correct it or restore the file") from error
-    top.integer("format", FORMAT, FORMAT)
+    replicated = _is_replicated(top)
     _refuse_misplaced(top)
-    servers = _load_servers(top)
+    servers = _load_servers(top, replicated)
     try:
         quorums = top.quorums(len(servers))
     except LocalError as error:
@@ -178,12 +183,24 @@ def load(directory: Path | str) -> Cluster:
         local_sockets=top.boolean("local_sockets", True),
         version=top.integer("version", 1, VERSION_MAX) if top.has("version") else 1,
         stamp=stamp,
+        key_fingerprint=top.hexadecimal("key_fingerprint", 16) if replicated else None,
+        reserve_bytes=top.integer("reserve_bytes", 0, BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
     )
     try:
         _ = cluster.peers
     except LocalError as error:
         raise LocalError(f"{path}: {error}") from error
     return cluster
+
+
+def _is_replicated(top: _Table) -> bool:
+    """Whether contents are.  Raises LocalError when the format does not fit that."""
+    replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
+    if replicated and not top.has("key_fingerprint"):
+        raise top.error("contents", "set by the command that makes the key too (qunfs contents enable)")
+    layout = FORMAT_REPLICATED if replicated else FORMAT
+    top.integer("format", layout, layout)
+    return replicated
 
 
 def _refuse_misplaced(top: _Table) -> None:
@@ -193,12 +210,12 @@ def _refuse_misplaced(top: _Table) -> None:
         *top.tables("server", DEFAULT_LIMITS.servers_max),
         *top.tables("client", CLIENTS_MAX),
     ):
-        for name in ("local_sockets", "version"):
+        for name in ("local_sockets", "version", "contents", "reserve_bytes"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
 
 
-def _load_servers(top: _Table) -> tuple[Server, ...]:
+def _load_servers(top: _Table, replicated: bool) -> tuple[Server, ...]:
     servers: list[Server] = []
     for index, table in enumerate(top.tables("server", DEFAULT_LIMITS.servers_max)):
         server = Server(
@@ -207,9 +224,12 @@ def _load_servers(top: _Table) -> tuple[Server, ...]:
             port=table.integer("port", 1, 65535),
             certificate_der=table.certificate("certificate"),
             mac_public=table.hexadecimal("mac_public", 32),
+            block_port=table.integer("block_port", 1, 65535) if replicated else 0,
         )
-        if any((server.host, server.port) == (other.host, other.port) for other in servers):
+        if any((server.host, server.port) in other.addresses for other in servers):
             raise table.error("port", f"free: another server already has {server.host}:{server.port}")
+        if server.block_port == server.port or any((server.host, server.block_port) in s.addresses for s in servers):
+            raise table.error("block_port", f"free: {server.host}:{server.block_port} is given twice")
         servers.append(server)
     return tuple(servers)
 
@@ -225,6 +245,7 @@ def _load_clients(top: _Table) -> tuple[Client, ...]:
             squash=cast(Squash, table.choice("squash", ("none", "root", "all"))),
             uids=table.id_range("uids"),
             gids=table.id_range("gids"),
+            quota_bytes=table.integer("quota_bytes", 0, BYTES_MAX) if table.has("quota_bytes") else None,
         )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unlike every other client's, and so must be its index")
@@ -236,11 +257,12 @@ def text_of(cluster: Cluster) -> str:
     """cluster.toml's text; :func:`load` reads it back."""
     lines = [
         "# A qunfs cluster: every server and client needs this file, and it must be the same everywhere.",
-        f"format = {FORMAT}",
+        f"format = {FORMAT_REPLICATED if cluster.replicates_contents else FORMAT}",
         *([f"version = {cluster.version}"] if cluster.version > 1 else []),
         f'identity = "{cluster.identity.hex()}"',
         *_quorum_lines(cluster.quorums),
         *([] if cluster.local_sockets else ["local_sockets = false"]),
+        *_contents_lines(cluster),
         "",
         "# The root directory before the first operation.",
         "[genesis]",
@@ -251,6 +273,7 @@ def text_of(cluster: Cluster) -> str:
     ]
     for server in cluster.servers:
         lines += ["", "[[server]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
+        lines += [f"block_port = {server.block_port}"] if server.block_port else []
         lines += [f'mac_public = "{server.mac_public.hex()}"', _toml_certificate(server.certificate_der)]
     lines += [
         "",
@@ -262,9 +285,21 @@ def text_of(cluster: Cluster) -> str:
         lines += [
             f"uids = {list(client.uids)}",
             f"gids = {list(client.gids)}",
+            *([] if client.quota_bytes is None else [f"quota_bytes = {client.quota_bytes}"]),
             _toml_certificate(client.certificate_der),
         ]
     return "\n".join(lines) + "\n"
+
+
+def _contents_lines(cluster: Cluster) -> list[str]:
+    if cluster.key_fingerprint is None:
+        return []
+    return [
+        'contents = "replicated"',
+        f'key_fingerprint = "{cluster.key_fingerprint.hex()}"',
+        "# What block servers leave free on their disks.",
+        f"reserve_bytes = {cluster.reserve_bytes}",
+    ]
 
 
 def _quorum_lines(quorums: QuorumSystem) -> list[str]:

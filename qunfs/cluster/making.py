@@ -3,16 +3,16 @@
 import os
 import random
 import shutil
-import socket
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from qunfs.cluster.file import HOST, NAME, NAME_RULE, load, text_of
+from qunfs.cluster.contents import with_contents
+from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
-from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server
+from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server, is_free
 from qunfs.net.tls import Peer
 from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
@@ -33,13 +33,14 @@ def create(
     addresses: Sequence[tuple[str, int]] | None = None,
     clients: int | Sequence[str] = 4,
     genesis: Genesis | None = None,
+    contents: str = "local",
 ) -> Cluster:
     """Make a cluster: keys, certificates and cluster.toml, in a new or empty directory.
 
     ``levels`` in place of ``b`` and ``t`` make it a recursive threshold: malevolent and faulty members of each level,
     the outermost first.  ``addresses`` (host, port) of the servers default to free loopback ports; ``clients`` are
     names or how many of client-1, client-2 and so on; ``genesis`` to a root directory of the current user, mode 0o755,
-    made now.
+    made now.  ``contents`` is "local" or "replicated".
     Raises LocalError when the directory is in use or an argument makes no cluster.
     """
     directory = absolute(Path(directory))
@@ -48,12 +49,16 @@ def create(
     names = [f"client-{i + 1}" for i in range(clients)] if isinstance(clients, int) else list(clients)
     addresses = _free_addresses(quorums.n) if addresses is None else addresses
     _check_arguments(quorums, names, addresses)
+    if contents not in CONTENTS:
+        raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
     genesis = genesis or Genesis(os.getuid(), os.getgid(), 0o755, time.time_ns())
     with _new_directory(directory):
         identity = os.urandom(16)
         servers = tuple(_create_server(directory, identity, i, *address) for i, address in enumerate(addresses))
         pinned = tuple(_create_client(directory, identity, i + 1, name) for i, name in enumerate(names))
         cluster = Cluster(directory, identity, quorums, servers, pinned, genesis)
+        if contents == "replicated":
+            cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)
     return load(directory)
 
@@ -89,20 +94,11 @@ def _free_addresses(count: int) -> list[tuple[str, int]]:
     """Neighbouring loopback ports that nobody listens on."""
     for _ in range(200):
         first = random.randrange(_PORTS.start, _PORTS.stop - count)  # noqa: S311 - only to avoid other clusters
-        if all(_is_free(port) for port in range(first, first + count)):
+        if all(is_free(port) for port in range(first, first + count)):
             return [("127.0.0.1", port) for port in range(first, first + count)]
     raise LocalError(
         f"no {count} free neighbouring ports from {_PORTS.start} to {_PORTS.stop - 1}; give --servers host:port"
     )
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
 
 
 @contextmanager

@@ -1,6 +1,8 @@
 """What a cluster consists of, and the private files of its principals."""
 
+import contextlib
 import errno
+import hashlib
 import ipaddress
 import os
 import socket
@@ -27,6 +29,11 @@ ID_MAX: Final = 2**32 - 2
 FRESH: Final = "new"
 """Where the keys that cluster.toml names are in a principal's directory until they have taken the old ones' places."""
 
+CONTENTS_KEY: Final = "contents.key"
+"""In each client's directory: what replicated contents are encrypted with."""
+RESERVE_BYTES: Final = 256 << 20
+"""What blocks leave free on their disk by default: far more than the 32 MiB at which a replica begins to refuse."""
+
 Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
 Stamp = tuple[int, int, int, int]
@@ -42,6 +49,13 @@ class Server:
     port: int
     certificate_der: bytes
     mac_public: bytes
+    block_port: int = 0
+    """Where its block server listens; 0 with local contents."""
+
+    @property
+    def addresses(self) -> list[tuple[str, int]]:
+        """All that it listens on."""
+        return [(self.host, port) for port in (self.port, self.block_port) if port]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +69,8 @@ class Client:
     squash: Squash = "none"
     uids: tuple[int, int] = (0, ID_MAX)
     gids: tuple[int, int] = (0, ID_MAX)
+    quota_bytes: int | None = None
+    """How much it may store of replicated contents, not counting copies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +99,14 @@ class Cluster:
     """Grows with each change of the file."""
     stamp: Stamp | None = field(default=None, compare=False, repr=False)
     """Of the file that this was read from."""
+    key_fingerprint: bytes | None = None
+    """Of the key of replicated contents; None with local contents."""
+    reserve_bytes: int = RESERVE_BYTES
+
+    @property
+    def replicates_contents(self) -> bool:
+        """Whether the servers keep the bytes of files too."""
+        return self.key_fingerprint is not None
 
     @property
     def b(self) -> int:
@@ -118,6 +142,23 @@ class Cluster:
             return None
         return self.server_directory(server)
 
+    def blocks_directory(self, server: int) -> Path:
+        """The store of a block server; it may be a mount point or a link to another disk."""
+        return self.server_directory(server) / "blocks"
+
+    def local_blocks_directory(self, server: int) -> Path | None:
+        """Where a block server listens for those on its machine, None when it does not."""
+        own = self.local_directory(server)
+        return None if own is None else own / "blocks.run"
+
+    def contents_key(self, name: str | None = None) -> bytes:
+        """A client's copy of the key of replicated contents.  Raises LocalError when it is missing or another."""
+        path = self.client_directory(self.client(name).name) / CONTENTS_KEY
+        key = read_key(path)
+        if fingerprint_of(key) != self.key_fingerprint:
+            raise LocalError(f"{path}: not the key that {FILE_NAME} names; copy it from another client")
+        return key
+
     def contents_directory(self, name: str) -> Path:
         """File contents of a client's mounts, unless the mount says otherwise."""
         return self.client_directory(name) / "contents"
@@ -128,7 +169,7 @@ class Cluster:
         A cluster on several machines has each server's private files on one of them, and on that where they were made.
         """
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
-        return _is_loopback(host) or (has_files and _can_be_ours(host))
+        return is_loopback(host) or (has_files and _can_be_ours(host))
 
     def client(self, name: str | None = None) -> Client:
         """The client of that name; for None the first one that this machine has the directory of.
@@ -224,7 +265,31 @@ def _holds(directory: Path, pinned_der: bytes) -> bool:
         return False
 
 
-def _is_loopback(host: str) -> bool:
+def read_key(path: Path) -> bytes:
+    """The key of replicated contents in a file.  Raises LocalError."""
+    with contextlib.suppress(ValueError):
+        if len(key := bytes.fromhex(_read_private(path))) == 32:
+            return key
+    raise LocalError(f"{path}: not 64 hexadecimal digits; copy it from another client")
+
+
+def fingerprint_of(key: bytes) -> bytes:
+    """What tells a key from others and gives nothing of it away."""
+    return hashlib.blake2b(key, digest_size=16, person=b"qunfs contents").digest()
+
+
+def is_free(port: int) -> bool:
+    """Whether nobody has a loopback port."""
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
+
+
+def is_loopback(host: str) -> bool:
+    """Whether only this machine reaches a host."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

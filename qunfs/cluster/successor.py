@@ -29,6 +29,8 @@ def successor(cluster: Cluster) -> Cluster:
         )
     if (new.quorums, new.genesis) != (cluster.quorums, cluster.genesis):
         raise LocalError(f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file")
+    if cluster.replicates_contents and new.key_fingerprint != cluster.key_fingerprint:
+        raise LocalError(f"{path}: replicated contents cannot be turned off or get another key; restore the file")
     return new
 
 

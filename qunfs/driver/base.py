@@ -95,6 +95,9 @@ M = TypeVar("M", bound=Machine)
 class Driver(ABC, Generic[M]):
     """The connections of one client to the first ``servers`` of a cluster; a subclass adds the operations."""
 
+    _noun = "server"
+    """What the log calls those at the other end."""
+
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
         self._is_closed = False
@@ -245,7 +248,7 @@ class Driver(ABC, Generic[M]):
         self._polls[connection] = self._poll_of(connection.fileno())
         self._reached[server] = time.monotonic()
         if self._down.pop(server, None) is not None:
-            log.info("server %d is back", server)
+            log.info("%s %d is back", self._noun, server)
         if server in self._unmet and not connection.closed:  # as one is that it had by the old keys
             self._unmet.discard(server)
             self._renewed(server, time.monotonic())
@@ -285,7 +288,7 @@ class Driver(ABC, Generic[M]):
 
     def _lost(self, server: int, reason: str) -> None:
         if server not in self._down:
-            log.warning("server %d cannot be reached: %s", server, reason)
+            log.warning("%s %d cannot be reached: %s", self._noun, server, reason)
         self._down[server] = reason
         now = time.monotonic()
         if now - self._reached.pop(server, now) > REDIAL_MAX_S:  # who hangs up at once gets no fresh start for it
@@ -302,12 +305,13 @@ class Driver(ABC, Generic[M]):
 
     # ---- the pump
 
-    async def _finish(self, ticket: int) -> Any:
+    async def _finish(self, ticket: int, is_short: bool = True) -> Any:
+        """The result of an operation; only for a short one is trio kept waiting."""
         waiter = self._waiters[ticket] = _Waiter()
         self._after_activity()
         try:
             is_alone = len(self._waiters) == 1 and not self._delays_sending and len(self._runnable) <= _ALONE_TASKS
-            if is_alone and waiter.completion is None:
+            if is_short and is_alone and waiter.completion is None:
                 self._wait_alone(waiter)
             self._wake_pump()
             if waiter.completion is None:

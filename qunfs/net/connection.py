@@ -128,6 +128,30 @@ class Connection:
             self.flush()
             self._check_backlog()
 
+    def send_now(self, head: bytes, body: bytes) -> None:
+        """Send one frame at once; within a machine, a large body is not copied on its way to the socket."""
+        if self.closed or not self.local or self.backlog():
+            self.send(head, body)
+            self.flush()
+            return
+        head = frame_header(len(head) + len(body), self._frame_bytes_max) + head
+        try:
+            sent = self._socket.sendmsg([head, body])
+        except BlockingIOError:
+            sent = 0
+        except OSError as error:
+            self._cannot_send(error)
+            return
+        self.bytes_out += sent
+        if sent < len(head) + len(body):
+            self._unsent = memoryview(head[sent:] + body) if sent < len(head) else memoryview(body)[sent - len(head) :]
+            self._owner.rewatch(self._fd, self._receive | select.EPOLLOUT)
+
+    def widen(self, buffer_bytes: int) -> None:
+        """Let a Unix socket take so much at once, as far as the system allows.  TCP finds its own size."""
+        if self.local and not self.closed:
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)
+
     def flush(self) -> None:
         """Encrypt, unless the peer is local, what is queued and give the socket what it takes."""
         if self.closed or (self._unsent is not None and not self._send_rest(self._unsent)) or not self._queue:

@@ -84,6 +84,7 @@ class Service:
         """``shunned``: until when, by the monotonic clock, certain peers are refused."""
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
         self._shunned = shunned
+        self.on_reload: Callable[[Cluster], None] | None = None
         self._turns = Turns(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights = _rights(cluster)
@@ -223,6 +224,8 @@ class Service:
             self._replica.renewed(server)
         self.registers.take_over(new)
         self._cluster = new
+        if self.on_reload is not None:
+            self.on_reload(new)
 
     def _give_word(self, refused: str | None = None) -> None:
         """Report the outcome of a reload to whoever sent SIGHUP."""
@@ -447,6 +450,7 @@ class _CarriedOver:
         self.cluster = cluster
         """The last version that it took over: the first one may have keys that were revoked since."""
         self.shunned: dict[Peer, float] = {}
+        self.on_reload: Callable[[Cluster], None] | None = None
 
 
 def run(
@@ -456,12 +460,15 @@ def run(
     durability: Durability = "sync",
     accept_loss: bool = False,
     replica_factory: ReplicaFactory = Replica,
+    on_reload: Callable[[Cluster], None] | None = None,
 ) -> int:
     """Run a replica until it is told to stop; the exit code (0 after SIGTERM or SIGINT, 1 when it had to stop).
 
-    ``replica_factory`` takes what :class:`Replica` takes.  Raises QunfsError when it could not even start.
+    ``replica_factory`` takes what :class:`Replica` takes; ``on_reload`` hears of each cluster.toml that is taken over.
+    Raises QunfsError when it could not even start.
     """
     carried = _CarriedOver(cluster)
+    carried.on_reload = on_reload
     while True:
         try:
             return _run_once(carried, server, durability, accept_loss, replica_factory)
@@ -490,6 +497,7 @@ def _run_once(
     service = None
     try:
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned)
+        service.on_reload = carried.on_reload
         service.begin()
         service.listen()
         garbage_collection.collect_rarely()

@@ -37,9 +37,13 @@ class Ground(Enum):
     do this: it remembers the answer to a contender that a repair has since skipped."""
     SILENT = "silent"
     """It was connected, was asked again after a while without a word, and was late again."""
+    WRONG_BLOCK = "wrong-block"
+    """It sent a block that does not match its name.  A correct server checks what it reads from its disk."""
+    MISSING_BLOCKS = "missing-blocks"
+    """It lacked many blocks in a row that belong on it and that others had.  It may have been away or full."""
 
 
-_PROOF: Final = (Ground.WRONG_ANSWER, Ground.MALFORMED, Ground.WRONG_DATA)
+_PROOF: Final = (Ground.WRONG_ANSWER, Ground.MALFORMED, Ground.WRONG_DATA, Ground.WRONG_BLOCK)
 """What a correct server never does, whatever others say of it."""
 
 
@@ -185,6 +189,10 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
         return f"{count} messages that no correct server sends, and the connection closed each time{last}"
     if ground is Ground.WRONG_DATA:
         return f"{count} object syncs or vouchings differed from what more servers than can lie agree on"
+    if ground is Ground.WRONG_BLOCK:
+        return f"{count} blocks that it sent did not match their names"
+    if ground is Ground.MISSING_BLOCKS:
+        return f"it lacked {count} or more blocks that belong on it: it was away or full, has lost them, or lies"
     if ground is Ground.FUTURE:
         return f"{count} times it showed a time that no correct clock allows yet, unless that of this machine is wrong"
     if ground is Ground.DENIED:

@@ -1,0 +1,90 @@
+"""What a block server answers, and who may ask what."""
+
+import errno
+import sqlite3
+from typing import Final
+
+from qunfs.block_server.store import BlockStore, log
+from qunfs.blocks import messages
+from qunfs.blocks.messages import GET, PUT, Request, Status, Verb
+from qunfs.blocks.placing import share_of
+from qunfs.cluster import Client
+from qunfs.protocol.model.quorum import QuorumSystem
+
+Answer = tuple[Status, bytes]
+_FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CHECK)
+
+
+def is_keeper(client: Client) -> bool:
+    """Whether a client could read and remove every file anyway.  A name is all that it takes to read a block."""
+    return client.rights == "rw" and client.squash == "none" and client.uids[0] == 0
+
+
+def may_ask(client: Client, request: Request) -> bool:
+    """Whether a client has the right to a request."""
+    if request.kind == PUT:
+        return client.rights == "rw"
+    return request.kind == GET or request.detail in _FOR_ALL or is_keeper(client)
+
+
+class Answerer:
+    """A disk that refuses makes a request fail, and not the server."""
+
+    def __init__(self, store: BlockStore, quorums: QuorumSystem) -> None:
+        self.store: Final = store
+        self._quorums = quorums
+
+    def answer(self, client: Client, request: Request) -> Answer | None:
+        """A put's answer holds only after :meth:`commit`.  None, for no answer, is left to servers that lie."""
+        if not may_ask(client, request):
+            return Status.FORBIDDEN, b""
+        try:
+            if request.kind == PUT:
+                return self._put(client, request), b""
+            if request.kind == GET:
+                block = self.store.get(request.names[0])
+                return (Status.MISSING, b"") if block is None else (Status.OK, block)
+            return Status.OK, self._question(request)
+        except (OSError, sqlite3.OperationalError) as error:
+            return _failure(error), b""
+
+    def commit(self) -> Status:
+        """Make all puts durable; what is to be said of them."""
+        try:
+            self.store.commit()
+        except (OSError, sqlite3.OperationalError) as error:
+            return _failure(error)
+        return Status.OK
+
+    def _put(self, client: Client, request: Request) -> Status:
+        quota = None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
+        status = self.store.put(request.names[0], request.block, client.index, quota)
+        if status is not Status.OK:
+            log.warning("a block of client %s is refused: %s", client.name, status.name.lower().replace("_", " "))
+        return status
+
+    def _question(self, request: Request) -> bytes:
+        store, names = self.store, request.names
+        match Verb(request.detail):
+            case Verb.USAGE:
+                return messages.pack_usage(store.usage())
+            case Verb.LIST:
+                return messages.pack_listing(store.page(names[0] if names else b""))
+            case Verb.HAS:
+                yes = set(filter(store.has, names))
+            case Verb.CHECK:
+                yes = {name for name in names if store.get(name) is not None}
+            case Verb.CONDEMN:
+                yes = store.condemn(names, request.time_ns)
+            case Verb.PARDON:
+                yes = store.pardon(names)
+            case Verb.DELETE:
+                yes = store.delete(names, request.time_ns)
+        return bytes(name in yes for name in names)
+
+
+def _failure(error: OSError | sqlite3.OperationalError) -> Status:
+    log.error("cannot use the disk for blocks (%s): free space or repair it", error)
+    if isinstance(error, OSError):
+        return Status.FULL if error.errno in (errno.ENOSPC, errno.EDQUOT) else Status.DISK_FAILED
+    return Status.FULL if error.sqlite_errorcode == sqlite3.SQLITE_FULL else Status.DISK_FAILED

@@ -1,0 +1,90 @@
+"""Where each block is in the log: an SQLite database, which can be made anew from the log."""
+
+import sqlite3
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Record
+from qunfs.blocks.messages import NAMES_MAX, Listed
+
+FILE_NAME: Final = "index.db"
+_FOOTPRINT: Final = f"({{}}.size + {HEADER_BYTES + PAGE_BYTES - 1}) / {PAGE_BYTES} * {PAGE_BYTES}"
+_SCHEMA: Final = f"""
+PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA journal_mode = TRUNCATE;
+PRAGMA synchronous = FULL;
+PRAGMA temp_store = MEMORY;
+PRAGMA cache_size = -16384;
+BEGIN;
+CREATE TABLE IF NOT EXISTS blocks (name BLOB PRIMARY KEY, place, size, owner, put_ns, condemned_ns) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS owners (owner INTEGER PRIMARY KEY, blocks, bytes);
+CREATE TABLE IF NOT EXISTS segments (segment INTEGER PRIMARY KEY, blocks);
+CREATE TABLE IF NOT EXISTS indexed AS SELECT 0 AS place;
+CREATE TRIGGER IF NOT EXISTS added AFTER INSERT ON blocks BEGIN
+    INSERT INTO owners VALUES (new.owner, 1, {_FOOTPRINT.format("new")})
+        ON CONFLICT (owner) DO UPDATE SET blocks = blocks + 1, bytes = bytes + excluded.bytes;
+    INSERT INTO segments VALUES (new.place / {SEGMENT_BYTES}, 1)
+        ON CONFLICT (segment) DO UPDATE SET blocks = blocks + 1;
+END;
+CREATE TRIGGER IF NOT EXISTS deleted AFTER DELETE ON blocks BEGIN
+    UPDATE owners SET blocks = blocks - 1, bytes = bytes - {_FOOTPRINT.format("old")} WHERE owner = old.owner;
+    UPDATE segments SET blocks = blocks - 1 WHERE segment = old.place / {SEGMENT_BYTES};
+END;
+COMMIT;
+"""  # noqa: S608 - of constants
+_SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?)
+    ON CONFLICT (name) DO UPDATE SET put_ns = excluded.put_ns, condemned_ns = excluded.condemned_ns"""
+
+
+class Entry(NamedTuple):
+    """A block, when it was last put, and since when it is condemned (0: it is not)."""
+
+    record: Record
+    put_ns: int
+    condemned_ns: int = 0
+
+
+class Index:
+    """Methods raise sqlite3.Error; a change happens durably or not at all."""
+
+    def __init__(self, directory: Path) -> None:
+        self._db = sqlite3.connect(directory / FILE_NAME)
+        self._db.executescript(_SCHEMA)
+        self.end: int = self._db.execute("SELECT place FROM indexed").fetchone()[0]
+        """Up to which place it knows the log."""
+
+    def find(self, name: bytes) -> Entry | None:
+        """The entry of a name."""
+        row = self._db.execute("SELECT * FROM blocks WHERE name = ?", (name,)).fetchone()
+        return None if row is None else Entry(Record(*row[:4]), *row[4:])
+
+    def page(self, after: bytes) -> list[Listed]:
+        """The blocks that follow a name."""
+        query = "SELECT name, size, condemned_ns FROM blocks WHERE name > ? ORDER BY name LIMIT ?"
+        return [Listed(*row) for row in self._db.execute(query, (after, NAMES_MAX))]
+
+    def owners(self) -> list[tuple[int, int, int]]:
+        """Each client with its blocks and its bytes on the disk."""
+        return self._db.execute("SELECT * FROM owners WHERE blocks").fetchall()
+
+    def is_empty(self, segment: int) -> bool:
+        """Whether no block is left in a segment."""
+        return self._db.execute("SELECT 1 FROM segments WHERE segment = ? AND blocks", (segment,)).fetchone() is None
+
+    def save(self, entries: Iterable[Entry], end: int) -> None:
+        """Add or change entries; with them the log is known up to a place."""
+        with self._db:
+            self._db.executemany(_SAVE, [(*entry.record, entry.put_ns, entry.condemned_ns) for entry in entries])
+            self._db.execute("UPDATE indexed SET place = ?", (end,))
+        self.end = end
+
+    def delete(self, records: Iterable[Record]) -> None:
+        """Forget blocks."""
+        with self._db:
+            self._db.executemany("DELETE FROM blocks WHERE name = ?", [(record.name,) for record in records])
+            self._db.execute("DELETE FROM segments WHERE NOT blocks")
+
+    def close(self) -> None:
+        """Let go of the file."""
+        self._db.close()

@@ -1,0 +1,67 @@
+"""The life of a block server's process."""
+
+import contextlib
+import fcntl
+import os
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from qunfs.block_server import index
+from qunfs.block_server.answering import Answerer
+from qunfs.block_server.service import BlockService
+from qunfs.block_server.store import BlockStore, log
+from qunfs.block_server.supervisor import pid_file
+from qunfs.cluster import Cluster
+from qunfs.net.stopping import finish_requests_first
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.quorum import QuorumSystem
+
+_NICENESS: Final = 5
+"""Names must not wait behind contents."""
+MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
+
+
+def run(cluster: Cluster, server: int, durable: bool, make_answerer: MakeAnswerer = Answerer) -> int:
+    """Serve until killed, or return the exit code of a failure."""
+    directory = cluster.blocks_directory(server)
+    try:
+        _lock(directory)
+        store = BlockStore(directory, cluster.identity, durable)
+        service = BlockService(cluster, server, make_answerer(store, cluster.quorums))
+        service.listen()
+        _announce(pid_file(cluster, server))
+        os.nice(_NICENESS)
+        finish_requests_first()
+        while True:
+            service.step()
+    except sqlite3.DatabaseError as error:
+        log.error("block server %d stops: %s: %s", server, directory / index.FILE_NAME, error)
+        if error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            (directory / index.FILE_NAME).unlink()  # the next start makes it anew
+    except OSError as error:
+        log.error("block server %d stops: cannot use %s (%s): check that disk", server, directory, error.strerror)
+    except QunfsError as error:
+        log.error("block server %d stops: %s", server, error)
+    return 1
+
+
+def _lock(directory: Path) -> None:
+    """Have the store for as long as this process lives."""
+    with contextlib.suppress(FileExistsError):
+        directory.mkdir(mode=0o700)
+    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        log.warning("%s is in use by another block server: waiting for that one to end", directory)
+        fcntl.flock(opened, fcntl.LOCK_EX)
+
+
+def _announce(path: Path) -> None:
+    """Over the old number, which needs no room on a full disk."""
+    with contextlib.suppress(OSError):
+        path.parent.mkdir(exist_ok=True)
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:
+            file.write(f"{os.getpid():<7}\n")

@@ -1,0 +1,157 @@
+"""The loop of a block server: clients in turn, one sync for the puts of all, then their acknowledgements.
+
+A connection is not read while requests of it wait, and these wait while it has not taken its last reply.  So a client
+holds little of the server's memory, whatever it sends.
+"""
+
+import contextlib
+import math
+import os
+import time
+from collections import deque
+from typing import Final
+
+from qunfs.block_server.answering import Answerer
+from qunfs.block_server.store import log
+from qunfs.blocks import messages
+from qunfs.blocks.messages import MORE, PUT, Status
+from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster.file import stamp_of
+from qunfs.cluster.successor import renewed_servers, successor
+from qunfs.net.connection import Connection
+from qunfs.net.reactor import Reactor
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
+
+_TURN_S: Final = 0.002
+"""For all connections of a client together."""
+_GROUP_MAX: Final = 32
+"""Puts in one sync: half of a client's window, so that it sends on meanwhile."""
+_GROUP_S: Final = 0.05
+"""How long a put waits for those that were said to follow."""
+_LOOK_S: Final = 1.0
+
+
+class BlockService:
+    """One block server on its sockets."""
+
+    def __init__(self, cluster: Cluster, server: int, answerer: Answerer) -> None:
+        self._server, self._answerer = server, answerer
+        tls = cluster.server_tls(server)
+        self.reactor: Final = Reactor(self, tls, cluster.peers, messages.LIMITS, network=messages.NETWORK)
+        self._waiting: dict[Connection, deque[bytes]] = {}
+        self._paused: set[Connection] = set()
+        self._unsynced: list[tuple[Connection, Status]] = []
+        self._sync_at = math.inf
+        self._file, self._read_at, self._complaint = str(cluster.directory / FILE_NAME), 0.0, ""
+        self._go_by(cluster)
+
+    def listen(self) -> None:
+        """Take calls.  Raises LocalError for an address that cannot be had."""
+        mine, local = self._cluster.servers[self._server], self._cluster.local_blocks_directory(self._server)
+        if local is not None:
+            with contextlib.suppress(OSError):  # there is TCP as well
+                local.mkdir(mode=0o700, exist_ok=True)
+        self.reactor.listen(mine.host, mine.block_port, local)
+        log.info("block server %d listens on %s:%d", self._server, mine.host, mine.block_port)
+
+    def step(self) -> None:
+        """One wake-up."""
+        has_work = any(not connection.backlog() for connection in self._waiting)
+        self.reactor.poll(0 if has_work else max(0, min(_LOOK_S, self._sync_at - time.monotonic())))
+        self._follow_file()
+        spent_s: dict[Peer, float] = {}
+        for connection in list(self._waiting):
+            before = spent_s.get(connection.peer, 0.0)
+            spent_s[connection.peer] = before + (self._turn(connection, _TURN_S - before) if before < _TURN_S else 0)
+            self._pause(connection, connection in self._waiting)
+        if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
+            self._acknowledge()
+
+    # ---- what the reactor tells
+
+    def on_connected(self, connection: Connection) -> None:
+        """Somebody has called."""
+        connection.widen(messages.SOCKET_BYTES)
+        if connection.peer.kind != "client":
+            connection.close("blocks are for clients")
+
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        """Requests wait for their turn."""
+        for connection, payload in batch:
+            self._waiting.setdefault(connection, deque()).append(payload)
+
+    def on_closed(self, connection: Connection, reason: str) -> None:
+        """What was asked there is moot."""
+        log.debug("connection to %s ended: %s", connection.peer, reason)
+        self._waiting.pop(connection, None)
+        self._paused.discard(connection)
+
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:
+        """A block server calls nobody."""
+
+    # ---- serving
+
+    def _turn(self, connection: Connection, length_s: float) -> float:
+        """Serve a connection, which then comes last; how long that took."""
+        frames = self._waiting.pop(connection)
+        began = now = time.monotonic()
+        while frames and not connection.closed and not connection.backlog() and now - began < length_s:
+            self._serve(connection, frames.popleft(), now)
+            now = time.monotonic()
+        if frames and not connection.closed:
+            self._waiting[connection] = frames
+        return now - began
+
+    def _serve(self, connection: Connection, payload: bytes, now: float) -> None:
+        try:
+            request = messages.parse_request_untrusted(payload)
+        except MalformedMessage as error:
+            log.warning("%s sent the block server a malformed message: %s", connection.peer, error)
+            connection.close(f"malformed message: {error}")
+            return
+        answer = self._answerer.answer(self._clients[connection.peer.index], request)
+        if answer is None:
+            return
+        status, body = answer
+        if request.kind == PUT:
+            self._unsynced.append((connection, status))
+            self._sync_at = min(self._sync_at, now + _GROUP_S if request.detail == MORE else now)
+        else:
+            connection.send_now(bytes((request.kind, status)), body)
+
+    def _acknowledge(self) -> None:
+        committed = self._answerer.commit()
+        for connection, status in self._unsynced:
+            connection.send(bytes((PUT, committed if status is Status.OK else status)))
+        self.reactor.flush()
+        self._unsynced, self._sync_at = [], math.inf
+
+    def _pause(self, connection: Connection, paused: bool) -> None:
+        if paused != (connection in self._paused):
+            self._paused ^= {connection}
+            connection.pause(paused)
+
+    # ---- another cluster.toml
+
+    def _follow_file(self) -> None:
+        """Before any request is served: a removed client is out as soon as the file says so."""
+        try:
+            if stamp_of(os.stat(self._file)) == self._cluster.stamp or time.monotonic() < self._read_at:
+                return
+            new = successor(self._cluster)
+            is_renewed = self._server in renewed_servers(self._cluster, new)
+            self.reactor.renew(new.server_tls(self._server), new.peers, everyone=is_renewed)
+        except (LocalError, OSError) as error:
+            if str(error) != self._complaint:
+                log.error("block server %d goes on by version %d: %s", self._server, self._cluster.version, error)
+            self._read_at, self._complaint = time.monotonic() + _LOOK_S, str(error)
+            return
+        if new.servers[self._server].addresses != self._cluster.servers[self._server].addresses:
+            raise LocalError("it has another address now")
+        self._go_by(new)
+
+    def _go_by(self, cluster: Cluster) -> None:
+        self._cluster, self._complaint = cluster, ""
+        self._clients = {client.index: client for client in cluster.clients}
+        self._answerer.store.reserve_bytes = cluster.reserve_bytes

@@ -1,0 +1,206 @@
+"""A server's blocks: the log, its index, and the rules for taking and deleting a block.
+
+A put writes to the log alone.  The index catches up now and then, so a start reads only the log's tail.  There is no
+clean shutdown: every start is a recovery.
+"""
+
+import contextlib
+import logging
+import os
+import re
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs.block_server.index import Entry, Index
+from qunfs.block_server.log import SEGMENT_BYTES, Log, Record, footprint
+from qunfs.blocks.messages import Listed, Status, Usage
+from qunfs.blocks.names import name_of
+from qunfs.cluster import keys
+from qunfs.paths import sync_directory
+from qunfs.protocol.model.errors import StorageError
+
+log = logging.getLogger("qunfs.blocks")
+
+FORMAT: Final = "qunfs blocks 1"
+RECENT_MAX: Final = 1024
+"""Entries that the index may lack."""
+BALLAST_BYTES: Final = 8 << 20
+"""A file that is given up when others have filled the disk, so that the index can still note garbage."""
+
+
+def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
+    """Not if it was put since the collector began; a store that was opened since may have forgotten that."""
+    return not entry.condemned_ns and max(entry.put_ns, opened_ns) < began_ns
+
+
+def may_delete(entry: Entry, before_ns: int) -> bool:
+    """Only what has been condemned for long enough, with no put and no pardon since."""
+    return 0 < entry.condemned_ns < before_ns
+
+
+class BlockStore:
+    """For one process at a time.  It stays usable after OSError and sqlite3.OperationalError, and no other error."""
+
+    def __init__(
+        self, directory: Path, identity: bytes, durable: bool = True, clock: Callable[[], int] = time.time_ns
+    ) -> None:
+        """``identity`` is the cluster's."""
+        self.reserve_bytes = 0
+        self._directory, self._clock, self._opened_ns = directory, clock, clock()
+        self._log = Log(directory, _secret(directory, identity), durable)
+        self._index = Index(directory)
+        self._recent: dict[bytes, Entry] = {}
+        self._owes_pardon = False
+        owners = self._index.owners()
+        self._blocks = sum(blocks for _, blocks, _ in owners)
+        self._bytes = Counter({owner: size for owner, _, size in owners})
+        self._recover()
+        self._take_ballast()
+
+    def put(self, name: bytes, block: bytes | memoryview, owner: int, quota_bytes: int | None = None) -> Status:
+        """Take a block; it is safe after the next :meth:`commit`.  One that is there is pardoned and mended."""
+        if name_of(block) != name:
+            return Status.WRONG_NAME
+        if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
+            self._catch_up()
+        entry = self._find(name)
+        if entry is not None:
+            if self._log.read(entry.record) is None:
+                self._log.write(entry.record, block)
+            self._recent[name] = Entry(entry.record, self._clock())
+            self._owes_pardon |= bool(entry.condemned_ns)
+        elif quota_bytes is not None and self._bytes[owner] + footprint(len(block)) > quota_bytes:
+            return Status.OVER_QUOTA
+        elif self._room()[0] < footprint(len(block)):
+            return Status.FULL
+        else:
+            self._add(self._log.append(name, block, owner))
+        return Status.OK
+
+    def commit(self) -> None:
+        """Make all puts durable."""
+        self._log.sync()
+        if self._owes_pardon:
+            self._catch_up()
+
+    def get(self, name: bytes) -> bytes | None:
+        """A block.  A damaged copy counts as none: to send it would be taken for a lie."""
+        entry = self._find(name)
+        block = None if entry is None else self._log.read(entry.record)
+        if entry is not None and block is None:
+            log.error("a block in %s is damaged: check the disk, then: qunfs contents scrub", self._directory)
+        return block
+
+    def has(self, name: bytes) -> bool:
+        """Whether a block was stored, without reading it."""
+        return self._find(name) is not None
+
+    def usage(self) -> Usage:
+        """How much is stored, by whom, and how much more fits."""
+        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._room(), dict(+self._bytes))
+
+    def page(self, after: bytes) -> list[Listed]:
+        """The blocks that follow a name."""
+        self._catch_up()
+        return self._index.page(after)
+
+    def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
+        """Mark blocks as garbage; which are newly marked."""
+        return self._mark([e for e in self._entries(names) if may_condemn(e, began_ns, self._opened_ns)], self._clock())
+
+    def pardon(self, names: Sequence[bytes]) -> set[bytes]:
+        """Take the mark away; which had it."""
+        return self._mark([entry for entry in self._entries(names) if entry.condemned_ns], 0)
+
+    def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
+        """Delete what was condemned before a time; which that is."""
+        records = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
+        self._with_room(lambda: self._log.erase(records))  # first: after a crash they are listed and deleted again
+        self._with_room(lambda: self._index.delete(records))
+        self._blocks -= len(records)
+        for record in records:
+            self._bytes[record.owner] -= footprint(record.size)
+        for segment in {record.place // SEGMENT_BYTES for record in records}:
+            if self._index.is_empty(segment):
+                self._log.remove(segment)
+        self._take_ballast()
+        return {record.name for record in records}
+
+    def close(self) -> None:
+        """Let go of the files, as a killed process would."""
+        self._index.close()
+        self._log.close()
+
+    def _recover(self) -> None:
+        for record in self._log.recover(self._index.end):
+            if not self.has(record.name):
+                self._add(record)
+            if len(self._recent) > RECENT_MAX:
+                log.info("making the index of %s anew", self._directory)
+                self._catch_up()
+
+    def _find(self, name: bytes) -> Entry | None:
+        return self._recent.get(name) or self._index.find(name)
+
+    def _add(self, record: Record) -> None:
+        self._recent[record.name] = Entry(record, self._clock())
+        self._blocks += 1
+        self._bytes[record.owner] += footprint(record.size)
+
+    def _entries(self, names: Sequence[bytes]) -> list[Entry]:
+        self._catch_up()
+        return [entry for name in set(names) if (entry := self._index.find(name)) is not None]
+
+    def _mark(self, entries: list[Entry], condemned_ns: int) -> set[bytes]:
+        self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
+        return {entry.record.name for entry in entries}
+
+    def _catch_up(self) -> None:
+        self._log.sync()
+        self._save(self._recent.values())
+        self._recent.clear()
+        self._owes_pardon = False
+
+    def _save(self, entries: Collection[Entry]) -> None:
+        if entries:
+            self._with_room(lambda: self._index.save(entries, self._log.end))
+            self._take_ballast()
+
+    def _room(self) -> tuple[int, int]:
+        """Free and total bytes beyond the reserve."""
+        disk = os.statvfs(self._directory)
+        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        kept = max(self.reserve_bytes, BALLAST_BYTES)
+        return max(0, free - kept), max(0, total - kept)
+
+    def _with_room(self, change: Callable[[], None]) -> None:
+        try:
+            change()
+        except (OSError, sqlite3.OperationalError):
+            (self._directory / "ballast").unlink(missing_ok=True)
+            change()
+
+    def _take_ballast(self) -> None:
+        if self._room()[0] >= BALLAST_BYTES:
+            with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
+                if file.tell() < BALLAST_BYTES:
+                    os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)
+
+
+def _secret(directory: Path, identity: bytes) -> bytes:
+    """What the log's headers are checked with, from the file that says whose store this is."""
+    path, head = directory / "format", f"{FORMAT}\n{identity.hex()}\n"
+    if not path.exists():
+        if any(directory.glob("*.log")):
+            raise StorageError(f"{path} is missing: restore it, or empty the folder and run: qunfs contents scrub")
+        keys.replace(path, f"{head}{os.urandom(32).hex()}\n")
+        sync_directory(directory)
+        sync_directory(directory.parent)
+    found = re.fullmatch(head + "([0-9a-f]{64})\n", path.read_text("ascii", "replace"))
+    if found is None:
+        raise StorageError(f"{path} is of another cluster or release, or damaged: give this server an empty folder")
+    return bytes.fromhex(found[1])

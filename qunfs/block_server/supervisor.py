@@ -1,0 +1,102 @@
+"""A replica's process keeps its block server running, and the kernel ends that with it."""
+
+import ctypes
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs import processes
+from qunfs.cluster import Cluster
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger("qunfs.blocks")
+
+_MODULE: Final = "qunfs.cli.serve_blocks"
+_PAUSE_FIRST_S: Final = 0.5
+_PAUSE_MAX_S: Final = 15.0
+_PR_SET_PDEATHSIG: Final = 1
+
+
+class Supervisor:
+    """Starts a block server, and again whenever it ends."""
+
+    def __init__(self, cluster: Cluster, server: int, durability: str) -> None:
+        self._server = server
+        arguments = [str(cluster.directory), str(server), durability, str(os.getpid())]
+        self._command = [sys.executable, "-m", _MODULE, *arguments]
+        self._lock, self._stopping = threading.Lock(), threading.Event()
+        self._child = self._start()
+        self._thread = threading.Thread(target=self._watch, daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """End it.  It has nothing to finish: all that it has acknowledged is written."""
+        with self._lock:
+            self._stopping.set()
+            self._child.kill()
+        self._thread.join(processes.STOP_SECONDS_MAX / 2)
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(self._command, stdin=subprocess.DEVNULL)  # noqa: S603 - this program
+
+    def _watch(self) -> None:
+        pause_s = _PAUSE_FIRST_S / 2
+        while True:
+            began = time.monotonic()
+            code = self._child.wait()
+            has_failed_at_once = code > 0 and time.monotonic() - began < _PAUSE_MAX_S
+            pause_s = min(_PAUSE_MAX_S, 2 * pause_s) if has_failed_at_once else _PAUSE_FIRST_S
+            self._stopping.wait(pause_s)
+            with self._lock:
+                if self._stopping.is_set():
+                    return
+                log.warning("block server %d has ended with %d and is started again", self._server, code)
+                try:
+                    self._child = self._start()
+                except OSError as error:
+                    log.error("block server %d cannot be started: %s", self._server, error)
+
+
+def end_with(parent: int) -> None:
+    """Have this process killed when its parent ends, however that happens."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+    if os.getppid() != parent:
+        sys.exit()
+
+
+def pid_file(cluster: Cluster, server: int) -> Path:
+    """Where a block server writes its number once it listens."""
+    return cluster.run_directory / f"blocks-{server}.pid"
+
+
+def block_pid(cluster: Cluster, server: int) -> int | None:
+    """The process of a block server that listens on this machine, or None."""
+    try:
+        pid = int(pid_file(cluster, server).read_text("ascii"))
+    except (OSError, ValueError):
+        return None
+    is_it = processes.names_path(pid, cluster.directory) and processes.listens(pid, cluster.servers[server].block_port)
+    return pid if is_it else None
+
+
+def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
+    """Wait until block servers listen.  Raises LocalError for one that fails meanwhile or takes too long."""
+    end = time.monotonic() + processes.START_SECONDS_MAX
+    for server in servers:
+        path = processes.server_log(cluster, server)
+        before = processes.tail_of(path)
+        while block_pid(cluster, server) is None:
+            last = processes.tail_of(path)
+            _, has_stopped, why = last.partition(f"block server {server} stops: ")
+            if (has_stopped and last != before) or time.monotonic() > end:
+                raise LocalError(
+                    f"block server {server} does not listen: {why or last}; its replica keeps trying (log: {path})"
+                )
+            time.sleep(processes.POLL_SECONDS)

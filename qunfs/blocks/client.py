@@ -1,0 +1,145 @@
+"""The block servers of a cluster, for programs that run trio (docs/block-servers.md)."""
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from qunfs.blocks import messages
+from qunfs.blocks.dispatcher import FEW, Dispatcher
+from qunfs.blocks.lanes import Job
+from qunfs.blocks.messages import GET, PUT, QUESTION, Listed, Usage, Verb
+from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
+from qunfs.blocks.placing import preference, usable_room
+from qunfs.cluster import Cluster
+from qunfs.driver.base import Driver
+from qunfs.net.connection import Connection
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.errors import LocalError, OperationGivenUp
+from qunfs.protocol.model.evidence import Finding, Ground
+
+__all__ = ["BlockClient", "Listed", "Usage", "preference"]
+
+
+class BlockClient(Driver[Dispatcher]):
+    """To be used within :meth:`running`, by any number of tasks.  Who is given up gets OperationGivenUp."""
+
+    _noun = "block server"
+
+    def __init__(self, cluster: Cluster, name: str | None = None) -> None:
+        if not cluster.replicates_contents:
+            raise LocalError(f"{cluster.directory}: contents are local; replicate them with: qunfs contents enable")
+        super().__init__(cluster, cluster.client(name), Dispatcher(cluster.quorums), cluster.n)
+        self._reactor.network, self._reactor.frame_bytes_max = messages.NETWORK, messages.LIMITS.frame_bytes_max
+
+    async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
+        """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""
+        n = self._cluster.n
+        await self._run([Job(PUT, name, block, preference(name, n)) for name, block in blocks.items()])
+
+    async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
+        """The blocks of these names, checked.  Raises OSError when one is gone for certain."""
+        n = self._cluster.n
+        return await self._run([Job(GET, name, b"", preference(name, n)) for name in names])
+
+    def room(self) -> tuple[int, int] | None:
+        """Total and free bytes for contents as of some seconds ago; servers of one host are taken to share a disk."""
+        disks = len({server.host for server in self._cluster.servers})
+        return usable_room(self._cluster.quorums, disks, list(self._client.usages.values()))
+
+    def statistics(self) -> dict[str, int]:
+        """Counters since the start."""
+        return {**self._client.counters, "block_wire_bytes": self._wire_bytes()}
+
+    def findings(self) -> list[Finding]:
+        """What speaks against servers, by server."""
+        return self._client.evidence.findings()
+
+    # ---- to one server, which may lie; all raise OSError, with EHOSTUNREACH when it does not answer
+
+    async def put_to(self, server: int, blocks: Mapping[bytes, bytes | memoryview]) -> None:
+        """Have it store blocks, or mend its copies of them."""
+        await self._run([Job(PUT, name, bytes(block), [server], direct=True) for name, block in blocks.items()])
+
+    async def get_from(self, server: int, names: Sequence[bytes]) -> list[memoryview | None]:
+        """Its copies, checked; None for each that is missing or wrong."""
+        return await self._run([Job(GET, name, b"", [server], direct=True) for name in names])
+
+    async def usage(self, server: int) -> Usage:
+        """What it stores, and the time by its clock."""
+        usage: Usage = await self._ask(server, Verb.USAGE)
+        return usage
+
+    async def listing(self, server: int, after: bytes = b"") -> list[Listed]:
+        """The next page of its blocks in the order of their names; empty at the end."""
+        page: list[Listed] = await self._ask(server, Verb.LIST, [after] if after else [])
+        return page
+
+    async def has(self, server: int, names: Sequence[bytes], *, checked: bool = False) -> list[bool]:
+        """Whether it has each block: by its index, or ``checked`` by reading it."""
+        return await self._ask_of_each(server, Verb.CHECK if checked else Verb.HAS, names)
+
+    async def condemn(self, server: int, names: Sequence[bytes], began_ns: int) -> list[bool]:
+        """Mark blocks as garbage unless they were put since a time of its clock; whether each is newly marked."""
+        return await self._ask_of_each(server, Verb.CONDEMN, names, began_ns)
+
+    async def pardon(self, server: int, names: Sequence[bytes]) -> list[bool]:
+        """Take that mark away; whether each had it."""
+        return await self._ask_of_each(server, Verb.PARDON, names)
+
+    async def delete(self, server: int, names: Sequence[bytes], before_ns: int) -> list[bool]:
+        """Delete those that have been marked since before a time of its clock; whether each was deleted."""
+        return await self._ask_of_each(server, Verb.DELETE, names, before_ns)
+
+    async def _ask_of_each(self, server: int, verb: Verb, names: Sequence[bytes], time_ns: int = 0) -> list[bool]:
+        answers: list[bool] = []
+        step = messages.names_max(verb)
+        for at in range(0, len(names), step):
+            answers += await self._ask(server, verb, names[at : at + step], time_ns)
+        return answers
+
+    async def _ask(self, server: int, verb: Verb, names: Sequence[bytes] = (), time_ns: int = 0) -> Any:
+        question = messages.pack_question(names, max(0, time_ns))
+        return (await self._run([Job(QUESTION, b"", question, [server], verb, direct=True)]))[0]
+
+    # ---- driving
+
+    async def _run(self, jobs: list[Job]) -> list[Any]:
+        if self._is_closed:
+            raise OperationGivenUp
+        if not jobs:
+            return []
+        for job in jobs:  # servers would hang up, and be asked again for ever
+            if job.kind != QUESTION and (len(job.name) != NAME_BYTES or len(job.body) > SEALED_BYTES_MAX):
+                raise LocalError(f"a block has a name of {NAME_BYTES} bytes, and {SEALED_BYTES_MAX} bytes at most")
+        ticket = self._client.submit(jobs, time.monotonic())
+        result: list[Any] | OSError = await self._finish(ticket, is_short=len(jobs) <= FEW and not jobs[0].direct)
+        if isinstance(result, OSError):
+            raise result
+        return result
+
+    def _after_activity(self, may_delay: bool = False) -> None:  # noqa: ARG002 - blocks gain nothing by waiting
+        """Give each socket what it takes.  The rest stays in the lanes, where it is not copied and can be withdrawn."""
+        for server in list(self._client.sending):
+            connection = self._connections[server]
+            while not connection.backlog() and (request := self._client.next_request(server)):
+                connection.send_now(*request)
+        super()._after_activity()
+
+    def on_connected(self, connection: Connection) -> None:
+        """A server has been reached."""
+        connection.widen(messages.SOCKET_BYTES)
+        super().on_connected(connection)
+
+    def _dial(self, server: int) -> None:
+        entry, local = self._cluster.servers[server], self._cluster.local_blocks_directory(server)
+        self._reactor.dial(Peer("server", server), entry.host, entry.block_port, local)
+
+    def _why_waiting(self, _now: float, /) -> str:
+        missing = "; ".join(self._down.get(s, f"server {s}: no answer") for s in self._client.missing())
+        return f"block servers are missing: {missing}" if missing else "the block servers answer, but slowly"
+
+    def _renewed(self, server: int, _now: float) -> None:
+        self._client.evidence.forget(server)
+
+    def _malformed(self, server: int, why: str) -> None:
+        self._client.evidence.note(server, Ground.MALFORMED, self._client.wall_ns, why)

@@ -1,0 +1,166 @@
+"""What clients and block servers say to each other.
+
+A frame is a kind, one more byte, and a body.  In a reply that byte is a status.  Requests of one kind are answered in
+their order, so they need no numbers.  A put carries a name and a block, a get a name; all else is a question.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from enum import IntEnum
+from struct import Struct
+from typing import Any, Final, NamedTuple
+
+from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
+from qunfs.net.limits import NetworkLimits
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+
+PUT, GET, QUESTION = KINDS = range(3)
+MORE: Final = 1
+"""The second byte of a put that others follow at once: the server may sync them together."""
+HEAD_BYTES: Final = 2
+NAMES_MAX: Final = 512
+"""In one question or one page of a listing: some milliseconds of a server's time."""
+CHECKED_MAX: Final = 16
+"""In a question that has the server read the blocks."""
+LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
+NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
+SOCKET_BYTES: Final = 1 << 20
+
+_TIME: Final = Struct(">q")
+_DISK: Final = Struct(">qQQQQ")
+_SHARE: Final = Struct(">IQ")
+_LISTED: Final = Struct(">32sIq")
+
+
+class Status(IntEnum):
+    """What became of a request."""
+
+    OK = 0
+    MISSING = 1
+    FULL = 2
+    OVER_QUOTA = 3
+    FORBIDDEN = 4
+    DISK_FAILED = 5
+    WRONG_NAME = 6
+
+
+class Verb(IntEnum):
+    """The second byte of a question, whose body is a time and some names."""
+
+    USAGE = 0
+    HAS = 1
+    CHECK = 2
+    LIST = 3
+    CONDEMN = 4
+    PARDON = 5
+    DELETE = 6
+
+
+class Request(NamedTuple):
+    """Of any kind; ``detail`` is its second byte."""
+
+    kind: int
+    detail: int
+    names: list[bytes]
+    block: bytes | memoryview = b""
+    time_ns: int = 0
+
+
+class Usage(NamedTuple):
+    """What a server says of its store.  Sizes are bytes on its disk; ``free`` and ``total`` leave the reserve out."""
+
+    now_ns: int
+    blocks: int
+    bytes: int
+    free: int
+    total: int
+    clients: dict[int, int]
+    """Bytes by the number of the client that put them first."""
+
+
+class Listed(NamedTuple):
+    """A block in a listing."""
+
+    name: bytes
+    size: int
+    condemned_ns: int
+    """Since when by the server's clock; 0 if it is not condemned."""
+
+
+def pack_question(names: Sequence[bytes] = (), time_ns: int = 0) -> bytes:
+    """The body of a question."""
+    return _TIME.pack(time_ns) + b"".join(names)
+
+
+def parse_request_untrusted(payload: bytes) -> Request:
+    """Raises MalformedMessage."""
+    if len(payload) < HEAD_BYTES + _TIME.size:
+        raise MalformedMessage("a request that is too short")
+    kind, detail, end = payload[0], payload[1], HEAD_BYTES + NAME_BYTES
+    if kind == PUT and detail <= MORE and end <= len(payload) <= end + SEALED_BYTES_MAX:
+        return Request(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
+    if kind == GET and not detail and len(payload) == end:
+        return Request(kind, detail, [payload[HEAD_BYTES:]])
+    start = HEAD_BYTES + _TIME.size
+    count, rest = divmod(len(payload) - start, NAME_BYTES)
+    if kind != QUESTION or detail >= len(Verb) or rest or count > names_max(detail):
+        raise MalformedMessage("no request about blocks")
+    names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
+    return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
+
+
+def names_max(verb: int) -> int:
+    """How many names a question may have."""
+    return CHECKED_MAX if verb == Verb.CHECK else NAMES_MAX
+
+
+def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
+    """Kind, status and body.  Raises MalformedMessage."""
+    if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > Status.WRONG_NAME:
+        raise MalformedMessage("no reply about blocks")
+    return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
+
+
+def pack_usage(usage: Usage) -> bytes:
+    """The answer to USAGE."""
+    return _DISK.pack(*usage[:-1]) + b"".join(_SHARE.pack(*share) for share in usage.clients.items())
+
+
+def pack_listing(page: Sequence[Listed]) -> bytes:
+    """The answer to LIST."""
+    return b"".join(_LISTED.pack(*listed) for listed in page)
+
+
+def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | list[Listed] | list[bool]:
+    """The answer to a question: for most verbs, yes or no for each name.  Raises MalformedMessage."""
+    names = question[_TIME.size :]
+    if verb == Verb.USAGE:
+        return _usage_untrusted(body)
+    if verb == Verb.LIST:
+        return _listing_untrusted(names, body)
+    if len(body) * NAME_BYTES != len(names):
+        raise MalformedMessage("an answer about other blocks than were named")
+    return [bool(byte) for byte in body]
+
+
+def _usage_untrusted(body: memoryview) -> Usage:
+    if len(body) < _DISK.size:
+        raise MalformedMessage("a usage that is too short")
+    now_ns, blocks, size, free, total = _DISK.unpack_from(body)
+    return Usage(now_ns, blocks, size, free, total, dict(_rows_untrusted(_SHARE, body[_DISK.size :])))
+
+
+def _listing_untrusted(after: bytes, body: memoryview) -> list[Listed]:
+    page = [Listed(*row) for row in _rows_untrusted(_LISTED, body)]
+    for listed in page:
+        if listed.name <= after:
+            raise MalformedMessage("a listing that is out of order")
+        after = listed.name
+    return page
+
+
+def _rows_untrusted(row: Struct, body: memoryview) -> list[Any]:
+    if len(body) % row.size:
+        raise MalformedMessage("an answer that ends within a row")
+    return list(row.iter_unpack(body))

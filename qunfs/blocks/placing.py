@@ -1,0 +1,67 @@
+"""The rules for where blocks go, and for what servers' refusals prove."""
+
+import errno
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from statistics import median_low
+from typing import Final
+
+from qunfs.blocks.messages import Status, Usage
+from qunfs.protocol.model.quorum import QuorumSystem
+
+_ERRORS: Final[dict[int, tuple[int, str]]] = {
+    Status.MISSING: (errno.EIO, "a block is gone from the servers: restore the file or remove it"),
+    Status.FULL: (errno.ENOSPC, "no room for blocks: remove files and collect the garbage, or free space on servers"),
+    Status.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: collect garbage, or see: qunfs client quota"),
+    Status.FORBIDDEN: (errno.EACCES, "this client may not do that with blocks: see its rights in cluster.toml"),
+    Status.DISK_FAILED: (errno.EIO, "a disk for blocks fails: see the servers' logs"),
+    Status.WRONG_NAME: (errno.EINVAL, "a block does not match its name"),
+}
+
+
+def copies(quorums: QuorumSystem) -> int:
+    """How many servers get a block: b+1 correct ones remain when t are faulty."""
+    return quorums.t + quorums.b + 1
+
+
+def preference(name: bytes, n: int) -> list[int]:
+    """All servers, those first that a block belongs on.  A shuffle, so that all share the load of one that is away."""
+    number, left, order = int.from_bytes(name), list(range(n)), []
+    while left:
+        number, place = divmod(number, len(left))
+        order.append(left.pop(place))
+    return order
+
+
+def is_gone(quorums: QuorumSystem, denials: int) -> bool:
+    """Any n-t servers include b+1 that took the block, and one of those tells the truth."""
+    return denials >= quorums.n - quorums.t
+
+
+def is_refused(quorums: QuorumSystem, taken: int, refusals: int) -> bool:
+    """Whether a put that lacks copies may fail: too few servers are left, or all that are left may be faulty."""
+    return quorums.n - refusals < copies(quorums) or taken + refusals >= quorums.n - quorums.t
+
+
+def believed_refusal(quorums: QuorumSystem, refusals: Iterable[int]) -> int:
+    """The reason that most give, if they are more than can lie."""
+    status, count = Counter(refusals).most_common(1)[0]
+    return status if count > quorums.b else Status.FULL
+
+
+def error_of(status: int) -> OSError:
+    """A refusal as programs get it."""
+    return OSError(*_ERRORS[status])
+
+
+def share_of(quorums: QuorumSystem, quota_bytes: int) -> int:
+    """What one server allows of a quota."""
+    return quota_bytes * copies(quorums) // quorums.n
+
+
+def usable_room(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:
+    """Total and free bytes for contents, by the median server: liars cannot move that beyond what correct ones say."""
+    if len(told) <= 2 * quorums.b:
+        return None
+    total, free = median_low(usage.total for usage in told), median_low(usage.free for usage in told)
+    return total * disks // copies(quorums), min(free, total) * disks // copies(quorums)

@@ -1,0 +1,54 @@
+"""``qunfs contents enable``: have the servers of an existing cluster keep the bytes of files too."""
+
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from qunfs.cli.options import ClusterDirectory
+from qunfs.cli.output import say
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+
+
+def enable(
+    directory: ClusterDirectory,
+    key: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="The contents.key of a cluster whose dump is to be loaded.")
+    ] = None,
+) -> None:
+    """Turn replicated contents on.
+
+    The clients of this machine get the key, and replicas that run here start their block servers.  Mounts must be
+    made anew.  It cannot be undone.  Run it on one machine only; if it was cut short, run it there again.
+
+    \b
+    Example:
+      qunfs contents enable c
+
+    Exit codes: 0 on, 1 not on, or a server did not follow (one line says why), 2 wrong usage.
+    """
+    from qunfs import mounts
+    from qunfs.block_server.supervisor import require_running
+    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cluster import changing
+
+    loaded = changing.enable_contents(directory, key)
+    where = shlex.quote(str(directory))
+    tell_of_contents(loaded)
+    running = take_over(loaded)
+    require_running(loaded, running)
+    tell_others(loaded, running)
+    say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
+    for record in mounts.records(loaded):
+        say(f"{record.is_still}; it goes on as it began until you stop it and start it again")
+    say(f"next: restart all mounts and NFS servers; for files that were written before: qunfs contents push {where}")
+
+
+def tell_of_contents(loaded: "Cluster") -> None:
+    """Say what an operator must know of a cluster that has just got replicated contents."""
+    ports = ", ".join(map(str, sorted({server.block_port for server in loaded.servers})))
+    say(f"contents are replicated; ports of the block servers: {ports}")
+    say(f"keep a copy of one {loaded.directory}/clients/*/contents.key: without it nobody can read the files")

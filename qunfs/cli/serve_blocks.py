@@ -1,0 +1,25 @@
+"""The process of one block server.  Replicas start it, with directory, server, durability and their own number."""
+
+import signal
+import sys
+
+from qunfs import cluster
+from qunfs.block_server import process, supervisor
+from qunfs.cli.output import log_to_standard_error
+from qunfs.protocol.model.errors import LocalError
+
+
+def main(directory: str, server: str, durability: str, parent: str) -> int | str:
+    """The exit code, or what went wrong."""
+    supervisor.end_with(int(parent))
+    for number in (signal.SIGINT, signal.SIGHUP):  # a terminal means the replica
+        signal.signal(number, signal.SIG_IGN)
+    log_to_standard_error()
+    try:
+        return process.run(cluster.load(directory), int(server), durability == "sync")
+    except LocalError as error:
+        return f"block server {server} stops: {error}"
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,62 @@
+"""What a cluster needs for replicated contents: ports for its block servers, and a key that only clients have."""
+
+import contextlib
+import os
+from dataclasses import replace
+from itertools import chain
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster import keys
+from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, fingerprint_of, is_free, is_loopback, read_key
+from qunfs.paths import sync_directory
+from qunfs.protocol.model.errors import LocalError
+
+_PORT_DISTANCE: Final = 100
+
+
+def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
+    """The cluster with replicated contents.  The clients of this machine have the key on disk when this returns."""
+    homes = [home for client in cluster.clients if (home := cluster.client_directory(client.name)).is_dir()]
+    if not homes:
+        raise LocalError(f"{cluster.directory}: no client is here to keep the key; do this on a client's machine")
+    # A key is never written over: cluster.toml may be an old copy, and the key in use.
+    found = {read_key(home / CONTENTS_KEY) for home in homes if (home / CONTENTS_KEY).exists()}
+    found |= {key} if key else set()
+    if len(found) > 1:
+        raise LocalError(f"{cluster.directory}/clients/*/{CONTENTS_KEY}: there is another key; move it away")
+    key = found.pop() if found else os.urandom(32)
+    for home in homes:
+        give_key(home, key)
+    return replace(cluster, servers=with_block_ports(cluster.servers), key_fingerprint=fingerprint_of(key))
+
+
+def with_block_ports(servers: tuple[Server, ...]) -> tuple[Server, ...]:
+    """The servers, each with a port for blocks."""
+    taken = {address for server in servers for address in server.addresses}
+    placed = []
+    for server in servers:
+        placed.append(replace(server, block_port=server.block_port or _block_port(server, taken)))
+        taken.update(placed[-1].addresses)
+    return tuple(placed)
+
+
+def _block_port(server: Server, taken: set[tuple[str, int]]) -> int:
+    for port in chain(range(server.port + _PORT_DISTANCE, 65536), range(server.port - 1, 0, -1)):
+        if (server.host, port) not in taken and (not is_loopback(server.host) or is_free(port)):
+            return port
+    raise LocalError(f"{server.host} has no free port for blocks; give server {server.index} another address")
+
+
+def give_key(home: Path, key: bytes) -> None:
+    """Put the key into a client's directory.  Raises OSError."""
+    keys.replace(home / CONTENTS_KEY, key.hex() + "\n")
+    sync_directory(home)
+
+
+def any_key(cluster: Cluster) -> bytes:
+    """The key, from whichever client of this machine has it.  Raises LocalError."""
+    for client in cluster.clients:
+        with contextlib.suppress(LocalError):
+            return cluster.contents_key(client.name)
+    raise LocalError(f"no client in {cluster.directory} has the cluster's {CONTENTS_KEY}; do this where one has it")
