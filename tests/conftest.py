@@ -36,6 +36,7 @@ LONGEST: Final = (
     "tests/mutants/",
     "tests/bench/test_liars_found_out.py",
     "posix mount",
+    "posix replicated",
     "tests/fuse/test_many_mounts.py",
     "tests/faults/test_running.py",
     "tests/cli/test_end_to_end.py",
@@ -64,7 +65,7 @@ def group_of(nodeid: str) -> str:
     if file in SEPARATE:
         return nodeid
     if file.startswith("tests/posix/"):  # all that works in one place shares that
-        return "posix mount" if "[mount" in test else "posix plain"
+        return next((f"posix {place}" for place in ("mount", "replicated") if f"[{place}" in test), "posix plain")
     return file
 
 

@@ -37,12 +37,13 @@ def mount(
 
     It returns when an operation through the mount point has worked.  A process of its own serves the mount, until
     "qunfs umount" or SIGTERM; with -f this process does, and Ctrl-C ends it.  Names and attributes live on the
-    replicas, file contents in the local directory.
+    replicas, file contents in the local directory, unless the cluster replicates them.
 
     Options: attr_timeout=SECONDS, entry_timeout=SECONDS (1 each; 0 = always ask the replicas), nocto (an open does not
     ask again, nor does a name that was not there; other mounts' changes show after the time-outs), allow_other (the
     default when root mounts), async (faster: changes reach the replicas some 30 ms late, or at fsync; a crash of this
-    machine loses them), nodeleg (hold no delegations, so that no other client ever waits for this one).
+    machine loses them), nodeleg (hold no delegations, so that no other client ever waits for this one),
+    cache_mb=N (disk space for cached blocks of replicated contents; 1024).
 
     \b
     Example:

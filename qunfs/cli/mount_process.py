@@ -25,6 +25,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.blocks.client import BlockClient
     from qunfs.driver.client import QuClient
     from qunfs.fuse_client.mount import MountOptions
 
@@ -61,6 +62,7 @@ def _fuse_options(given: dict[str, str | None]) -> "MountOptions":
     from qunfs.fuse_client.mount import MountOptions
 
     typed = typed_options(given)
+    typed.pop("cache_mb", None)
     believe_cache = typed.pop("nocto", False)
     mode = Mode.NONE if typed.pop("nodeleg", False) else Mode.ASYNC if typed.pop("async", False) else Mode.WRITE_THROUGH
     return MountOptions(**typed, delegations=mode, revalidate=not believe_cache)  # type: ignore[arg-type]  # typed_options has checked
@@ -70,6 +72,8 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     """Whether it was mounted at all before a signal ended it."""
     import qunfs.fuse_client.mount
     import qunfs.fuse_client.request_loop
+    from qunfs.blocks.cache import DISK_BYTES
+    from qunfs.cli.block_access import block_access
     from qunfs.driver.holder import HoldingClient
     from qunfs.objects import REGISTRY
 
@@ -78,11 +82,22 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         options = dataclasses.replace(options, fsname=source_naming(request.contents))
     mounted = False
     core = HoldingClient(request.cluster, request.client, REGISTRY)
-    async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
+    gauges = {REFUSED: lambda: core.holder.sender.refused}
+
+    def counters() -> dict[str, int]:
+        return {name: read() for name, read in gauges.items()}
+
+    cache_mb = request.options.get("cache_mb")
+    cache_bytes = DISK_BYTES if cache_mb is None else int(cache_mb) << 20
+    async with (
+        core.running(outlasts_cancellation=True),
+        block_access(request.cluster, request.client, cache_bytes) as (blocks, access),
+        trio.open_nursery() as nursery,
+    ):
         spreads = "async" not in request.options  # a chain ends where the preferred quorum changes
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
-        nursery.start_soon(_keep_record, request, core, lambda: core.holder.sender.refused)
+        nursery.start_soon(_keep_record, request, core, counters, blocks)
         nursery.start_soon(tell_counts, throttle)
         await await_quorum(core, service, request.client, request.wait_seconds, announce)
         for line in await ask_for_clocks(core):
@@ -94,11 +109,15 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         def on_ready() -> None:
             nonlocal mounted
             mounted = True
-            core.yield_to(_fuse_descriptor())
+            for each in filter(None, (core, blocks)):
+                each.yield_to(_fuse_descriptor())
             nursery.start_soon(_try_mountpoint, request, core, announce)
 
+        def give_up(task: trio.lowlevel.Task) -> bool:
+            return core.give_up(task) or (blocks is not None and blocks.give_up(task))
+
         await qunfs.fuse_client.mount.serve(
-            service, request.mountpoint, request.contents, options, on_ready, core.give_up, core
+            service, request.mountpoint, request.contents, options, on_ready, give_up, core, access, gauges
         )
         nursery.cancel_scope.cancel()
     return mounted
@@ -113,11 +132,16 @@ def _fuse_descriptor() -> int | None:
     return None
 
 
-async def _keep_record(request: MountRequest, core: "QuClient", refused: Callable[[], int] = lambda: 0) -> None:
+async def _keep_record(
+    request: MountRequest,
+    core: "QuClient",
+    counters: Callable[[], dict[str, int]] = dict,
+    blocks: "BlockClient | None" = None,
+) -> None:
     record = mounts.MountRecord(
         os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
     )
-    await keep_record(request.cluster, core, lambda: dataclasses.replace(record, statistics={REFUSED: refused()}))
+    await keep_record(request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks)
 
 
 async def _try_mountpoint(request: MountRequest, core: "QuClient", announce: Announce) -> None:

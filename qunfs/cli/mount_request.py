@@ -105,6 +105,7 @@ OPTION_TYPES: Final = {
     "nocto": bool,
     "async": bool,
     "nodeleg": bool,
+    "cache_mb": int,
 }
 
 
@@ -119,6 +120,11 @@ def typed_options(given: dict[str, str | None]) -> dict[str, float | bool]:
             if value is not None:
                 raise LocalError(f"-o {name}: takes no value")
             typed[name] = True
+            continue
+        if kind is int:
+            if not re.fullmatch(r"[0-9]{1,7}", value or ""):
+                raise LocalError(f"-o {name}={value}: give a whole number below ten million")
+            typed[name] = int(value or "")
             continue
         try:
             seconds = float(value or "")

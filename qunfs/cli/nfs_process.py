@@ -14,6 +14,8 @@ from typing import Final
 import trio
 
 from qunfs import garbage_collection, mounts
+from qunfs.blocks.client import BlockClient
+from qunfs.cli.block_access import block_access
 from qunfs.cli.client_process import await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
 from qunfs.cli.clocks import ask_for_clocks
 from qunfs.cli.mount_reports import Announcer
@@ -25,6 +27,7 @@ from qunfs.driver.holder import HoldingClient
 from qunfs.fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
 from qunfs.fuse_client.errors import StatusError
 from qunfs.fuse_client.gathering import gathering
+from qunfs.fuse_client.replication import replicating
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.exports import Export, Exports
@@ -85,12 +88,16 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
             log.warning("%s", line)
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
-            async with gathering(core, mode, request.contents, store.identity) as gathered:
+            async with (
+                gathering(core, mode, request.contents, store.identity) as gathered,
+                block_access(request.cluster, request.client) as (blocks, way),
+                replicating(way, request.contents) as replication,
+            ):
                 await gathered.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
                 locks = LockManager(request.contents, Callbacks(request.host, PORTMAP_PORT), request.grace_seconds)
-                server = NfsServer(service, access, FileData(service, store, gathered), own, locks=locks)
-                await _serve(request, core, server)
+                server = NfsServer(service, access, FileData(service, store, gathered, replication), own, locks=locks)
+                await _serve(request, core, server, blocks)
 
 
 async def _contents(request: NfsRequest) -> ContentStore:
@@ -110,7 +117,7 @@ async def _contents(request: NfsRequest) -> ContentStore:
         await trio.sleep(_STANDBY_LOOK_S)
 
 
-async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer) -> None:
+async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None) -> None:
     await _warn(request, server)
     with listen(request.host, request.port) as listener:
         host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
@@ -118,14 +125,19 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer) ->
         record = mounts.MountRecord(
             os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
         )
-        core.yield_to(server.connections.fileno())
+        for each in filter(None, (core, blocks)):
+            each.yield_to(server.connections.fileno())
         garbage_collection.collect_rarely()
         async with trio.open_nursery() as nursery:
             if request.portmapper:
                 await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
                 log.info("locks are for other machines: a mount on this one needs nolock (docs/nfs-locks.md)")
             nursery.start_soon(
-                keep_record, request.cluster, core, lambda: replace(record, nfs_clients=server.connections.clients())
+                keep_record,
+                request.cluster,
+                core,
+                lambda: replace(record, nfs_clients=server.connections.clients()),
+                blocks,
             )
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)

@@ -83,12 +83,14 @@ async def serve(
     give_up: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
     client: HoldingClient | None = None,
     blocks: BlockAccess | None = None,
+    gauges: dict[str, Callable[[], int]] | None = None,
 ) -> None:
     """Mount, and serve until unmounted from outside or cancelled; unmounted it is in any case when this returns.
 
     ``on_ready`` is called once the kernel talks to the mount, ``give_up`` with a task that waits for the service on
     behalf of a program that is being killed.  ``client`` is the one beneath the service, for delegations.
-    With ``blocks``, contents are replicated.  Raises LocalError when it cannot be mounted.
+    With ``blocks``, contents are replicated.  ``gauges`` gets what reads the mount's own figures.
+    Raises LocalError when it cannot be mounted.
     """
     if not _one_session.acquire(blocking=False):
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
@@ -112,6 +114,8 @@ async def serve(
                     gathering=gathered,
                     replication=replication,
                 )
+                if gauges is not None:
+                    gauges["open files"] = operations.open_files
                 await _Session(operations, mountpoint, give_up).run(options, on_ready)
         finally:
             store.close()

@@ -115,6 +115,9 @@ class QunfsOperations(pyfuse3.Operations):
     def init(self) -> None:
         self.started.set()
 
+    def open_files(self) -> int:
+        return len(self._handles)
+
     async def close(self) -> None:
         """Report the writes to files that are still open."""
         await self._io.close()

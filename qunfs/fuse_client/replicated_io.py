@@ -30,6 +30,8 @@ FILE_HELD_MAX: Final = 16 * 1024 * 1024
 """Uncommitted bytes of one file; the next write commits them first."""
 HELD_MAX: Final = 128 * 1024 * 1024
 """The same for all files together."""
+SIZE_MAX: Final = 1 << 50
+"""Of a file: four levels of nodes."""
 WRITE_BACK_S: Final = 10.0
 """How often files that stay open are committed."""
 
@@ -141,6 +143,7 @@ class ReplicatedIO(FileIO):
             file.rebases += 1
             self._roots.distrust_pages(file)
             self._void(file.object)
+        _require_size(offset + len(data))
         shown = file.mtime if file.dirty else file.known.mtime
         self._held -= draft.held
         draft.write(offset, data)
@@ -213,6 +216,7 @@ class ReplicatedIO(FileIO):
     ) -> None:
         """Commit at once.  Truncating to zero makes any file a replicated one."""
         if is_replicated(file) or not new.size:
+            _require_size(new.size or 0)
             async with file.lock:
                 if not file.removed:
                     if granted:
@@ -241,6 +245,11 @@ async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
     """A file without a name has its root here alone."""
     draft.begin_at(await draft.store(size))
     file.attributes = file.known._replace(size=size, used=size)
+
+
+def _require_size(size: int) -> None:
+    if size > SIZE_MAX:
+        raise StatusError(nfsstat3.NFS3ERR_FBIG)
 
 
 def _require_access(attributes: fattr3, flags: int, who: Credentials) -> None:

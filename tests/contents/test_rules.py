@@ -57,6 +57,8 @@ async def test_a_busy_writer_does_not_starve_another(mount, nursery):
             await one.io.flush(handle.file)
 
     nursery.start_soon(hammer)
+    for _ in range(10):
+        await trio.lowlevel.checkpoint()
     await two.put(obj, b"2", 6)
     assert (await two.get(obj))[6:] == b"2"
 

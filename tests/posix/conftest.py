@@ -1,4 +1,4 @@
-"""Every test here runs twice with the same assertions: in a plain directory of the machine, and on a mount.
+"""Every test here runs with the same assertions in a plain directory, on a mount, and with replicated contents.
 
 The mount is what users have: six replicas as processes, a client of theirs, the default options.
 With QUNFS_POSIX_NFS=DIRECTORY they run once instead, there, and expect what NFS does.
@@ -22,7 +22,7 @@ from tests.posix.differences import DIFFERENCES
 from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
 HERE: Final = Path(__file__).parent
-PLAIN, MOUNT, NFS = "plain", "mount", "nfs"
+PLAIN, MOUNT, REPLICATED, NFS = "plain", "mount", "replicated", "nfs"
 NFS_DIRECTORY: Final = os.environ.get("QUNFS_POSIX_NFS")
 START_S: Final = 120
 
@@ -49,7 +49,7 @@ def base() -> Iterator[Path]:
         shutil.rmtree(made)
 
 
-@pytest.fixture(scope="session", params=[NFS] if NFS_DIRECTORY else [PLAIN, MOUNT])
+@pytest.fixture(scope="session", params=[NFS] if NFS_DIRECTORY else [PLAIN, MOUNT, REPLICATED])
 def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
     """Where the tests work; the mount has to end well and to have logged nothing bad."""
     if request.param == NFS:
@@ -62,7 +62,7 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
         yield where
         return
     cluster = base / f"cluster{number}"
-    qunfs("init", cluster, "-b", "1")
+    qunfs("init", cluster, "-b", "1", *["--contents", "replicated"] * (request.param == REPLICATED))
     try:
         qunfs("up", cluster, "--durability", "async")
         qunfs("mount", cluster, where)
@@ -95,7 +95,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """What is listed as different must be different."""
     listed = {
         (where, *test): difference
-        for where, differences in ((MOUNT, DIFFERENCES), (NFS, NFS_DIFFERENCES + NFS_UNCERTAIN))
+        for where, differences in (
+            (MOUNT, DIFFERENCES),
+            (REPLICATED, DIFFERENCES),
+            (NFS, NFS_DIFFERENCES + NFS_UNCERTAIN),
+        )
         for difference in differences
         for test in difference.tests
     }
