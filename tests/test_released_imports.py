@@ -90,6 +90,7 @@ def test_pickles_and_patches_find_what_moved_below_qunfs() -> None:
         assert system.mount is patched
 
 
+@pytest.mark.pure
 def test_a_parameter_is_taken_by_its_old_name() -> None:
     running = import_module("qunfs.protocol.updating").update(means="the context", call=None)
     assert running.gi_frame.f_locals["context"] == "the context"

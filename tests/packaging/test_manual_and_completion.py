@@ -6,6 +6,7 @@ import re
 import select
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -123,3 +124,8 @@ def test_fish_finds_its_script_and_completes(share: Path) -> None:
     offered = [line.partition("\t")[0] for line in said.splitlines()]
     assert offered == ["" if typed == whole else whole.split()[-1] for typed, whole in TYPED.items()]
     assert f"newcomer\t{AWKWARD}\n" in said
+
+
+def test_the_commands_load_without_what_a_wheel_is_built_without() -> None:
+    loading = "import sys; from qunfs.cli.outline import outline; outline(); print(*sys.modules)"
+    assert set(run(sys.executable, "-c", loading).split()) & {"typer", "pyfuse3", "matplotlib"} == {"typer"}
