@@ -82,7 +82,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         options = dataclasses.replace(options, fsname=source_naming(request.contents))
     mounted = False
     core = HoldingClient(request.cluster, request.client, REGISTRY)
-    gauges = {REFUSED: lambda: core.holder.sender.refused}
+    gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
 
     def counters() -> dict[str, int]:
         return {name: read() for name, read in gauges.items()}
@@ -109,8 +109,9 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         def on_ready() -> None:
             nonlocal mounted
             mounted = True
-            for each in filter(None, (core, blocks)):
-                each.yield_to(_fuse_descriptor())
+            core.yield_to(_fuse_descriptor())
+            if blocks is not None:
+                blocks.yield_to(_fuse_descriptor())
             nursery.start_soon(_try_mountpoint, request, core, announce)
 
         def give_up(task: trio.lowlevel.Task) -> bool:

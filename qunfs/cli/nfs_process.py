@@ -125,8 +125,9 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
         record = mounts.MountRecord(
             os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
         )
-        for each in filter(None, (core, blocks)):
-            each.yield_to(server.connections.fileno())
+        core.yield_to(server.connections.fileno())
+        if blocks is not None:
+            blocks.yield_to(server.connections.fileno())
         garbage_collection.collect_rarely()
         async with trio.open_nursery() as nursery:
             if request.portmapper:
