@@ -28,6 +28,8 @@ _CHECK_BYTES: Final = 8
 HEADER_BYTES: Final = _FIELDS.size + _CHECK_BYTES
 _SMALL_BYTES: Final = 32 << 10
 _AHEAD_BYTES: Final = 512 << 10
+_STRIDE_BYTES: Final = 2 << 20
+_SYNC_FILE_RANGE_WRITE: Final = 2
 _OPEN_MAX: Final = 128
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
@@ -77,6 +79,8 @@ class Log:
         self.end = record.place + length
         if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end:
             self._write_zeros()
+        elif self._durable and record.place // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
+            self._start_writing(record.place)
         return record
 
     def write(self, record: Record, block: bytes | memoryview) -> None:
@@ -155,6 +159,12 @@ class Log:
         self._zeros_end = self.end + pages * PAGE_BYTES
         with contextlib.suppress(OSError):
             os.pwrite(self._file(segment), bytes(pages * PAGE_BYTES), at)
+
+    def _start_writing(self, place: int) -> None:
+        """Let the disk work on the stride around a place while more blocks come in."""
+        segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
+        span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
+        _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
 
     def _check(self, fields: bytes) -> bytes:
         return blake3(fields, key=self._secret).digest(_CHECK_BYTES)

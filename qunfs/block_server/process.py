@@ -14,7 +14,6 @@ from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
 from qunfs.cluster import Cluster
-from qunfs.net.stopping import finish_requests_first
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -33,13 +32,15 @@ def run(cluster: Cluster, server: int, durable: bool, make_answerer: MakeAnswere
         service.listen()
         _announce(pid_file(cluster, server))
         os.nice(_NICENESS)
-        finish_requests_first()
         while True:
             service.step()
     except sqlite3.DatabaseError as error:
-        log.error("block server %d stops: %s: %s", server, directory / index.FILE_NAME, error)
+        path = directory / index.FILE_NAME
         if error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-            (directory / index.FILE_NAME).unlink()  # the next start makes it anew
+            log.error("%s is damaged and will be made anew: check that disk", path)
+            path.unlink()
+        else:
+            log.error("block server %d stops: cannot use %s (%s): check that disk", server, path, error)
     except OSError as error:
         log.error("block server %d stops: cannot use %s (%s): check that disk", server, directory, error.strerror)
     except QunfsError as error:

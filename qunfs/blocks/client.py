@@ -24,6 +24,7 @@ class BlockClient(Driver[Dispatcher]):
     """To be used within :meth:`running`, by any number of tasks.  Who is given up gets OperationGivenUp."""
 
     _noun = "block server"
+    _awake_s = 0.0  # looking again and again would take the processor from servers of lower priority
 
     def __init__(self, cluster: Cluster, name: str | None = None) -> None:
         if not cluster.replicates_contents:

@@ -13,6 +13,8 @@ from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 _PORT_DISTANCE: Final = 100
+_EPHEMERAL: Final = 32768
+"""From here on an outgoing connection may hold a port just when a server starts."""
 
 
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:
@@ -42,7 +44,8 @@ def with_block_ports(servers: tuple[Server, ...]) -> tuple[Server, ...]:
 
 
 def _block_port(server: Server, taken: set[tuple[str, int]]) -> int:
-    for port in chain(range(server.port + _PORT_DISTANCE, 65536), range(server.port - 1, 0, -1)):
+    end = _EPHEMERAL if server.port < _EPHEMERAL else 65536
+    for port in chain(range(server.port + _PORT_DISTANCE, end), range(server.port - _PORT_DISTANCE, 0, -1)):
         if (server.host, port) not in taken and (not is_loopback(server.host) or is_free(port)):
             return port
     raise LocalError(f"{server.host} has no free port for blocks; give server {server.index} another address")

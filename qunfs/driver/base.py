@@ -97,6 +97,7 @@ class Driver(ABC, Generic[M]):
 
     _noun = "server"
     """What the log calls those at the other end."""
+    _awake_s = _AWAKE_S
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
@@ -363,7 +364,7 @@ class Driver(ABC, Generic[M]):
             left = (until if due is None or due > until else due) - time.monotonic()
             if left <= 0:
                 return
-            events = busy_polling.poll(ready, left, _AWAKE_S)
+            events = busy_polling.poll(ready, left, self._awake_s)
             self._reactor.poll(0)
             self._after_activity()
             for fd, _ in events:

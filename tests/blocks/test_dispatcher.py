@@ -1,0 +1,187 @@
+"""The client's rules against model servers, in a time of their own."""
+
+import contextlib
+import errno
+import heapq
+import itertools
+import random
+from collections import Counter
+
+import pytest
+
+from qunfs.blocks import messages
+from qunfs.blocks.dispatcher import Dispatcher
+from qunfs.blocks.lanes import WINDOW, Job
+from qunfs.blocks.messages import GET, PUT, QUESTION, Status, Usage
+from qunfs.blocks.placing import preference, usable_room
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.quorum import threshold
+from tests.blocks.samples import SEEDS, blocks_of
+
+LIES = ["wrong", "none", "silent", "drip", "full", "forbids", "noise", "hangs up"]
+WAITS = "waits"
+
+
+class World:
+    def __init__(self, seed=0, b=1, t=1):
+        self.rng, self.quorums = random.Random(seed), threshold(b, t)
+        self.client, self.now, self.servers = Dispatcher(self.quorums), 1000.0, range(self.quorums.n)
+        self.stores, self.faults, self.requests = [{} for _ in self.servers], {}, Counter()
+        self.events, self.numbers, self.busy_until = [], itertools.count(), Counter()
+        for server in self.servers:
+            self.client.connected(server, self.now)
+
+    def put(self, blocks):
+        return self.run([Job(PUT, name, block, preference(name, self.quorums.n)) for name, block in blocks.items()])
+
+    def get(self, names):
+        return self.run([Job(GET, name, b"", preference(name, self.quorums.n)) for name in names])
+
+    def run(self, jobs):
+        ticket, end = self.client.submit(jobs, self.now), self.now + 60
+        while not (done := self.client.take_output()[1]):
+            if self.now > end:
+                self.client.cancel(ticket, self.now)
+                return WAITS
+            self.step()
+        (completion,) = done
+        return getattr(completion.result, "errno", completion.result)
+
+    def step(self):
+        for server in list(self.client.sending):
+            while request := self.client.next_request(server):
+                self.serve(server, messages.parse_request_untrusted(b"".join(request)))
+        if not self.events or self.events[0][0] > self.client.next_tick():
+            self.now = max(self.now, self.client.next_tick())
+            self.client.tick(self.now)
+            return
+        self.now, _, server, reply = heapq.heappop(self.events)
+        if reply is None:
+            self.client.connected(server, self.now)
+            return
+        try:
+            self.client.receive(server, reply, self.now)
+        except MalformedMessage:
+            assert server in self.faults
+            self.client.disconnected(server, self.now)
+            others = [event for event in self.events if event[2] != server]
+            self.events = sorted([*others, (self.now + 0.1, next(self.numbers), server, None)])
+
+    def serve(self, server, request):
+        self.requests[server, request.kind] += 1
+        fault = self.faults.get(server)
+        fault = self.rng.choice(LIES) if fault == "any" else fault
+        status, body = self.answer(self.stores[server], fault, request)
+        noise = bytes(self.rng.choices(range(4), k=self.rng.randrange(6)))
+        reply = {"noise": noise, "hangs up": b""}.get(fault, bytes((request.kind, status)) + body)
+        delay_s = {"drip": 0.15, "hangs up": 0.15, "slow": 1.5}.get(fault, self.rng.uniform(0.0001, 0.001))
+        if fault != "silent":
+            self.busy_until[server] = max(self.now, self.busy_until[server]) + delay_s
+            heapq.heappush(self.events, (self.busy_until[server], next(self.numbers), server, reply))
+
+    def answer(self, store, fault, request):
+        if request.kind == QUESTION or fault == "forbids":
+            return Status.FORBIDDEN, b""
+        (name,) = request.names
+        if request.kind == GET:
+            block = b"wrong" if fault == "wrong" else None if fault == "none" else store.get(name)
+            return (Status.MISSING, b"") if block is None else (Status.OK, block)
+        if fault == "full":
+            return Status.FULL, b""
+        if fault != "none":
+            store[name] = bytes(request.block)
+        return Status.OK, b""
+
+    def holders(self, name):
+        return {server for server in self.servers if name in self.stores[server]}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2)])
+def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
+    world, stored = World(seed, b, t), {}
+    faulty = world.rng.sample(world.servers, t)
+    for turn in range(20):
+        world.faults |= {server: world.rng.choice([*LIES, "any", None]) for server in faulty[:b]}
+        world.faults |= {server: "silent" for server in faulty[b:] if world.rng.random() < 0.1}
+        blocks = blocks_of(turn, world.rng.choice([1, 3, 30]), 20)
+        assert world.put(blocks) == [None] * len(blocks)
+        assert all(len(world.holders(name) - set(faulty)) > b for name in blocks)
+        stored |= blocks
+        names = world.rng.choices(list(stored), k=8)
+        assert world.get(names) == [stored[name] for name in names]
+    assert world.get([bytes(32)]) == errno.EIO
+    assert {finding.server for finding in world.client.evidence.findings()} <= set(faulty)
+
+
+@pytest.mark.parametrize("lie", LIES)
+def test_a_liar_costs_no_wait_per_block(lie):
+    world = World()
+    world.faults[2], began = lie, world.now
+    for name, block in blocks_of(0, 500, 20).items():
+        assert world.put({name: block}) == [None]
+        assert world.get([name]) == [block]
+    assert world.now - began < 4
+
+
+def test_blocks_go_where_they_belong_and_reads_are_spread():
+    world, blocks = World(), blocks_of(0, 600, 20)
+    world.put(blocks), world.get(blocks)
+    assert all(world.holders(name) == set(preference(name, 6)[:3]) for name in blocks)
+    assert all(70 < world.requests[server, GET] < 130 for server in world.servers)
+    assert preference(bytes(31) + b"\x64", 6) == [4, 1, 5, 0, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("faults", "outcome"),
+    [
+        (["full"] * 3, [None]),
+        (["forbids", *["full"] * 3], errno.ENOSPC),
+        (["silent", *["full"] * 3], errno.ENOSPC),
+        (["slow", *["full"] * 3], [None]),
+        (["full", *["forbids"] * 5], errno.EACCES),
+        (["full", *["silent"] * 3], WAITS),
+    ],
+)
+def test_when_a_put_fails(faults, outcome):
+    world = World()
+    world.faults = dict(enumerate(faults))
+    assert world.put(blocks_of(0, 1)) == outcome
+
+
+def test_a_block_is_gone_only_when_that_is_certain():
+    world, blocks = World(), blocks_of(0, 1)
+    world.stores[0], world.faults = blocks, {0: "slow"}
+    assert world.get(blocks) == list(blocks.values())
+    world.faults = {0: "silent", 1: "silent"}
+    assert world.get(blocks) == WAITS
+
+
+def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():
+    world = World()
+    world.faults[0] = "silent"
+    world.put(blocks_of(0, 400, 20))
+    assert world.requests[0, PUT] == WINDOW[PUT]
+    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == errno.EHOSTUNREACH
+
+
+@pytest.mark.parametrize("lie", [0, 2**63])
+def test_a_liar_does_not_change_the_room(lie):
+    told = [Usage(0, 0, 0, lie, lie, {}), *[Usage(0, 0, 0, 30, 90, {})] * 2]
+    assert usable_room(threshold(1), 6, told) == (180, 60)
+    assert usable_room(threshold(1), 6, told[:2]) is None
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_parsers_raise_nothing_but_malformed(seed):
+    rng, taken = random.Random(seed), Counter()
+    for _ in range(2000):
+        body = rng.randbytes(rng.choice([1, 8, 32, 40, 44, 52, 88, rng.randrange(100)]))
+        payload = (bytes((rng.randrange(4), rng.randrange(9))) + body)[: rng.choice([0, 1, 200, 200])]
+        with contextlib.suppress(MalformedMessage):
+            assert all(len(name) == 32 for name in messages.parse_request_untrusted(payload).names)
+            taken["request"] += 1
+        with contextlib.suppress(MalformedMessage):
+            answer = messages.parse_reply_untrusted(payload)[2]
+            taken[type(messages.parse_answer_untrusted(rng.randrange(7), bytes(40), answer))] += 1
+    assert len(taken) == 3

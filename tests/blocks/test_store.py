@@ -1,0 +1,170 @@
+"""A block store on a real disk."""
+
+import contextlib
+import itertools
+import os
+import random
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, Log, footprint
+from qunfs.block_server.store import RECENT_MAX, BlockStore
+from qunfs.blocks.messages import Status
+from qunfs.blocks.names import BLOCK_BYTES, name_of
+from qunfs.protocol.model.errors import StorageError
+from tests.blocks.samples import IDENTITY, SEEDS, blocks_of
+
+now = itertools.count(100).__next__
+
+
+def opened(directory: Path, old: BlockStore | None = None) -> BlockStore:
+    if old is not None:
+        old.close()
+    return BlockStore(directory, IDENTITY, clock=now)
+
+
+def fill(store: BlockStore, blocks: dict[bytes, bytes]) -> list[bytes]:
+    assert {store.put(name, block, 1) for name, block in blocks.items()} == {Status.OK}
+    store.commit()
+    return list(blocks)
+
+
+def spoil(directory: Path, at: int) -> None:
+    with (directory / "00000000.log").open("r+b") as file:
+        file.seek(at)
+        file.write(b"rotten")
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
+    rng, store, blocks = random.Random(seed), opened(tmp_path), blocks_of(seed, 8, 4040 + 4 * seed)
+    held, marked = set(), set()
+    for _ in range(60):
+        names = rng.sample(list(blocks), 3)
+        match rng.randrange(5):
+            case 0:
+                held.update(fill(store, {name: blocks[name] for name in names}))
+                marked -= set(names)
+            case 1:
+                assert store.condemn(names, now()) == held & set(names) - marked
+                marked |= held & set(names)
+            case 2:
+                assert store.pardon(names) == marked & set(names)
+                marked -= set(names)
+            case 3:
+                gone = marked & set(names)
+                assert store.delete(names + names, now()) == gone
+                held, marked = held - gone, marked - gone
+            case 4:
+                store = opened(tmp_path, store)
+        assert {name for name in blocks if store.get(name) == blocks[name]} == held
+        assert store.usage()[1:3] == (len(held), sum(footprint(len(blocks[name])) for name in held))
+    assert {listed.name for listed in store.page(b"") if listed.condemned_ns} == marked
+
+
+def test_a_put_during_the_walk_protects_and_a_later_one_pardons(tmp_path):
+    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    names = fill(store, blocks)
+    store.page(b"")
+    began = now()
+    fill(store, blocks)
+    store = opened(tmp_path, store)
+    assert not store.condemn(names, began)
+    began = now()
+    fill(store, blocks)
+    assert not store.condemn(names, began)
+    assert store.condemn(names, began := now())
+    assert not store.delete(names, began)
+    fill(store, blocks)
+    assert not opened(tmp_path, store).delete(names, now())
+
+
+@pytest.mark.parametrize("cut", [1, HEADER_BYTES - 1, HEADER_BYTES, 900])
+def test_a_torn_tail_and_damage_cost_only_their_own_blocks(tmp_path, cut):
+    store, blocks = opened(tmp_path), blocks_of(0, 4)
+    names = fill(store, blocks)
+    os.truncate(tmp_path / "00000000.log", 3 * PAGE_BYTES + cut)
+    spoil(tmp_path, PAGE_BYTES + cut)
+    store = opened(tmp_path, store)
+    assert list(map(store.has, names)) == [True, False, True, False]
+    fill(store, blocks)
+    assert list(map(opened(tmp_path, store).get, names)) == list(blocks.values())
+
+
+def test_a_rotten_copy_is_not_served_and_a_put_mends_it(tmp_path):
+    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    (name,) = fill(store, blocks)
+    spoil(tmp_path, 100)
+    assert store.get(name) is None
+    assert store.put(name, b"garbage", 1) is Status.WRONG_NAME
+    fill(store, blocks)
+    assert store.get(name) == blocks[name]
+
+
+@pytest.mark.parametrize("durable", [True, False])
+def test_puts_share_a_sync(tmp_path, monkeypatch, durable):
+    synced = []
+    monkeypatch.setattr(os, "fdatasync", synced.append)
+    fill(BlockStore(tmp_path, IDENTITY, durable), blocks_of(0, 20))
+    assert len(synced) == durable
+
+
+def test_a_start_reads_only_the_tail_unless_the_index_is_lost(tmp_path, monkeypatch):
+    store, read, reads = opened(tmp_path), Log.read, []
+    names = fill(store, blocks_of(0, RECENT_MAX + 5))
+    monkeypatch.setattr(Log, "read", lambda log, record: reads.append(record) or read(log, record))
+    opened(tmp_path, store).close()
+    assert len(reads) == 5
+    (tmp_path / "index.db").unlink()
+    assert all(map(opened(tmp_path).get, names))
+
+
+def test_the_first_format_is_read_and_only_by_its_cluster(tmp_path):
+    with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
+        for member in archive:
+            (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+    with pytest.raises(StorageError, match="another cluster"):
+        BlockStore(tmp_path, b"x" * 16)
+    store = opened(tmp_path)
+    found = {store.get(listed.name): bool(listed.condemned_ns) for listed in store.page(b"")}
+    assert found == {b"kept": False, b"condemned": True, b"tail": False}
+    assert store.usage().clients == {1: 8192, 2: 4096}
+
+
+def test_room_comes_back_on_a_disk_that_is_full_to_the_last_byte(tmp_path):
+    apart = ["unshare", "--mount", "sh", "-ec", 'mount -n -t tmpfs -o size=96m small "$0"; exec "$@"', tmp_path]
+    if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("a small disk needs a mount namespace")
+    subprocess.run([*apart, sys.executable, "-m", __name__, tmp_path], check=True, cwd=Path(__file__).parents[2])
+
+
+def on_a_small_disk(directory: Path) -> None:
+    def free() -> int:
+        return os.statvfs(directory).f_bavail * os.statvfs(directory).f_frsize
+
+    store, names = opened(directory), []
+    store.reserve_bytes = 16 << 20
+    while store.put(name_of(block := (b"%d" % len(names)).ljust(BLOCK_BYTES)), block, 1) is Status.OK:
+        names.append(name_of(block))
+    store.commit()
+    assert 16 << 20 <= free() < 17 << 20
+    with contextlib.suppress(OSError):
+        (directory / "others").write_bytes(bytes(20 << 20))
+    assert free() == 0
+    store = opened(directory, store)
+    assert store.condemn(names[:-1], now()) == set(names[:-1])
+    assert store.delete(names[:-1:2], now())
+    assert free() > 30 << 20
+    assert all(map(store.get, names[1::2]))
+    store.delete(names, now())
+    assert [path.name for path in directory.glob("*.log")] == ["00000001.log"]
+    assert store.get(names[-1])
+    fill(store, blocks_of(0, 1))
+
+
+if __name__ == "__main__":
+    on_a_small_disk(Path(sys.argv[1]))
