@@ -13,7 +13,7 @@ from qunfs import mounts
 from qunfs.cli.mount_reports import WAITING
 from qunfs.cli.mount_versions import FileVersions
 from qunfs.cli.output import ways_out
-from qunfs.cli.suspects import as_suspect
+from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cli.throttle import QUIET_SECONDS, Throttle
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.nfs.service import MetadataService
@@ -24,6 +24,7 @@ from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.protocol.model.operation import Credentials
 
 if TYPE_CHECKING:
+    from qunfs.blocks.client import BlockClient
     from qunfs.driver.client import QuClient
 
 RECORD_SECONDS: Final = 1.0
@@ -57,26 +58,55 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
             return
 
 
-async def keep_record(cluster: Cluster, core: "QuClient", own: Callable[[], mounts.MountRecord]) -> None:
+async def keep_record(
+    cluster: Cluster, core: "QuClient", own: Callable[[], mounts.MountRecord], blocks: "BlockClient | None" = None
+) -> None:
     """Publish what operations wait for, whom the client suspects and its counters.
 
-    ``own`` gives the rest of the record.  The client logs the waiting itself.
+    ``own`` gives the rest of the record.  The client logs the waiting itself.  With replicated contents, other
+    machines get to see it too.
     """
+    latest = own()
+
+    def note(record: mounts.MountRecord) -> None:
+        nonlocal latest
+        latest = record
+
+    async with trio.open_nursery() as nursery:
+        if blocks is not None:
+            from qunfs.upkeep.presence import publish
+
+            nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
+        await _keep_local_record(cluster, core, own, blocks, note)
+
+
+async def _keep_local_record(
+    cluster: Cluster,
+    core: "QuClient",
+    own: Callable[[], mounts.MountRecord],
+    blocks: "BlockClient | None",
+    on_record: Callable[[mounts.MountRecord], None],
+) -> None:
     shown, recorded = None, True
     versions, logged = FileVersions(core), set[tuple[int, Ground, bool]]()
     while True:
         findings = await versions.judged(core.findings())
+        waiting, statistics = core.waiting(), core.statistics()
+        if blocks is not None:
+            findings = [*findings, *map(of_blocks, blocks.findings())]
+            waiting, statistics = waiting or blocks.waiting(), {**blocks.statistics(), **statistics}
         _log_suspects(findings, logged)
         suspects = list(map(as_suspect, findings))
         record = own()
         now = dataclasses.replace(
             record,
-            waiting=core.waiting(),
-            statistics={**core.statistics(), **record.statistics},
+            waiting=waiting,
+            statistics={**statistics, **record.statistics},
             suspects=suspects,
             file_version=core.cluster.version,
             unreached=core.unreached(),
         )
+        on_record(now)
         if now != shown:
             try:
                 mounts.write_record(cluster, now)

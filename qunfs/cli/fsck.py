@@ -41,11 +41,11 @@ def fsck(
     Names, link counts, directories and their order, objects that no name leads to: all of it is read through quorums,
     and looked at again before it is called a fault, so that mounts may go on working meanwhile.  Replicas that are
     behind are normal, and are told of; one that contradicts the others is a fault.  Local contents are those of
-    the client that this runs as, while nobody mounts with it.
+    the client that this runs as, while nobody mounts with it.  Of replicated contents it counts the copies.
 
     With --repair: names of nothing go, counts and directories are set right, what has no name gets one in
     /lost+found, contents without a file are moved aside to PATH/lost+found, and replicas that are asked first but
-    are behind are brought up to date.
+    are behind are brought up to date.  Missing copies of blocks are made.
 
     \b
     Example:
@@ -86,7 +86,12 @@ def _run(
     from qunfs.fsck.check import Check
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
-        return await Check(core, core, loaded.quorums, service, folder, repair, on_progress).run()
+        report = await Check(core, core, loaded.quorums, service, folder, repair, on_progress).run()
+        if loaded.replicates_contents:
+            from qunfs.cli.contents_work import check_copies
+
+            await check_copies(core, name, repair, on_progress, report)
+        return report
 
     return run_as(loaded, name, wait, on_progress, check)
 

@@ -1,5 +1,6 @@
 """``qunfs load``: a namespace from a dump."""
 
+import shlex
 import sys
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -11,7 +12,6 @@ from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
-    from qunfs.dump.lines import End
     from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
@@ -27,6 +27,7 @@ def load(
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
     off can be run again.  File contents are not in a dump: mount with the old contents folder (mount --contents).
+    Replicated contents need the old cluster's key and blocks; see docs/dump.md.
 
     \b
     Example:
@@ -50,8 +51,10 @@ def load(
                 of = f" of {verify(lines_of(source)).names}"
                 source.seek(start)
 
-            async def work(core: "QuClient", _: "MetadataService") -> "End":
-                return await Load(core, loaded.n, on_progress, of).run(source)
+            async def work(core: "QuClient", _: "MetadataService") -> Load:
+                loading = Load(core, loaded.n, on_progress, of)
+                await loading.run(source)
+                return loading
 
             end = run_as(loaded, name, wait, on_progress, work)
         progress.clear()
@@ -62,3 +65,10 @@ def load(
         raise typer.Exit(not_done(error, EXIT_FAILED)) from error
     directories = "1 directory" if end.directories == 1 else f"{end.directories} directories"
     say(f"{directories}, {counted(end.files, 'other object')}, {counted(end.names, 'name')}")
+    if end.replicated:
+        where = shlex.quote(str(directory))
+        if not loaded.replicates_contents:
+            say(
+                f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"
+            )
+        say(f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD")

@@ -8,7 +8,7 @@ import typer
 
 import qunfs
 
-GROUPS: Final = ("client", "server", "bench")
+GROUPS: Final = ("client", "server", "contents", "bench")
 """Modules with several commands, which their ``app`` has."""
 COMMANDS: Final = (
     *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "rebuild", "fsck"),

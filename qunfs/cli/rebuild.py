@@ -88,6 +88,13 @@ def rebuild(
     if learnt is None:
         raise KeyboardInterrupt
     say(f"server {server} knows everything that it should" + (f": it has learnt {learnt:,} objects" if learnt else ""))
+    tell_of_blocks(loaded)
+
+
+def tell_of_blocks(loaded: "Cluster") -> None:
+    """Servers do not learn blocks from each other: only a client can tell which are in use."""
+    if loaded.replicates_contents:
+        say(f"then give it its blocks again: qunfs contents scrub {shlex.quote(str(loaded.directory))} --quick")
 
 
 def _only(error: BaseException) -> BaseException:

@@ -7,6 +7,7 @@ import typer
 
 from qunfs.cli.members import await_clients, directory_and, require_others, take_over, tell_others
 from qunfs.cli.output import say
+from qunfs.cli.rebuild import tell_of_blocks
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -107,6 +108,7 @@ def replace(
         say(f"what the old one had stored is in {aside}; remove that when the new one works")
     _spread(loaded, server)
     _tell_its_machine(loaded, server)
+    tell_of_blocks(loaded)
 
 
 def _server(first: str, second: str | None) -> tuple["Path", int]:

@@ -22,6 +22,7 @@ __getattr__ = attributes_of(__name__)
 if TYPE_CHECKING:
     from rich.table import Table
 
+    from qunfs.cli.contents_status import ContentsStatus
     from qunfs.cluster import Cluster
     from qunfs.mounts import MountRecord
 
@@ -39,7 +40,8 @@ def status(
 
     It asks every replica, and says whether operations run or what they wait for.  A replica that does not answer
     within three seconds counts as silent.  If mounts or replicas have seen something that speaks against a replica,
-    it says what, since when, and whether that is proof of a lie or may have an honest reason.
+    it says what, since when, and whether that is proof of a lie or may have an honest reason.  With replicated
+    contents it also shows the block servers, quotas, the last scrub and the mounts of other machines.
 
     \b
     Example:
@@ -66,12 +68,13 @@ def status(
         if any(cut_off(loaded, answers)):  # or somebody is just about to end
             answers = ask(loaded, client, why)
         replicas = replica_rows(loaded, answers, why)
+        contents = _contents(loaded, client)
     finally:
         progress.clear()
     records, abandoned = mounts.running_and_abandoned(loaded)
     waiting = what_is_missing(loaded, replicas)
     behind = older(loaded, answers, records)
-    suspected = suspects(loaded, records, replicas)
+    suspected = suspects(loaded, records, replicas, contents.suspects() if contents else ())
     for row in replicas:
         row.pop("suspects", None)  # which is as the replica made it
     if as_json:
@@ -80,7 +83,7 @@ def status(
             "file_version": newest(loaded, answers),
             "older": [{"who": o.who, "version": o.version} for o in behind],
         }
-        print(json.dumps({**told, **versions}, indent=2))
+        print(json.dumps({**told, **versions, **(contents.as_object() if contents else {})}, indent=2))
         return
     out = console()
     out.print(_table(replicas))
@@ -113,6 +116,9 @@ def status(
             "qunfs reload:" + "".join(f"\n  {one.text}" for one in behind),
             soft_wrap=True,
         )
+    if contents:
+        contents.tell_of_blocks()
+        contents.tell_of_mounts()
     for record in records:
         out.print(
             f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}",
@@ -130,6 +136,14 @@ def status(
         )
     if suspected:
         out.print(table(suspected))
+
+
+def _contents(loaded: "Cluster", client: str | None) -> "ContentsStatus | None":
+    if not loaded.replicates_contents:
+        return None
+    from qunfs.cli.contents_status import ContentsStatus
+
+    return ContentsStatus(loaded, client)
 
 
 def _tell_learning(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> None:

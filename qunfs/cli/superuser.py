@@ -108,9 +108,9 @@ def run_as(
     return trio.run(run)
 
 
-def rarely(progress: Status) -> Callable[[str], None]:
+def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
     """Show not every step, and none of what takes a moment only."""
-    next_at = time.monotonic() + PROGRESS_AFTER_S
+    next_at = time.monotonic() + after_s
     every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
 
     def on_progress(text: str) -> None:

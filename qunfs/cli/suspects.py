@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from qunfs.mounts import MountRecord
 
 Suspect = dict[str, Any]
+_UNLESS: Final = "; unless who tells it lies"
 _LATEST_NS: Final = 1 << 62
 
 
@@ -33,10 +34,25 @@ def as_suspect(finding: Finding) -> Suspect:
     }
 
 
-def suspects(loaded: "Cluster", records: "Sequence[MountRecord]", rows: Sequence[Mapping[str, Any]]) -> list[Suspect]:
+def of_blocks(finding: Finding) -> Finding:
+    """A finding against a block server, worded so that nobody takes it for one against the replica beside it."""
+    return finding._replace(text=f"its block server: {finding.text}")
+
+
+def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
+    """What a client has published.  It may be malevolent itself, so nothing of it is proof here."""
+    return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
+
+
+def suspects(
+    loaded: "Cluster",
+    records: "Sequence[MountRecord]",
+    rows: Sequence[Mapping[str, Any]],
+    others: Sequence[Suspect] = (),
+) -> list[Suspect]:
     """What mounts and replicas hold against replicas, by replica, each with who tells it; proof comes first."""
     told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
-    told += _told_by_replicas(loaded, rows)
+    told += [*_told_by_replicas(loaded, rows), *others]
     return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))
 
 
@@ -52,7 +68,7 @@ def _told_by_replicas(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> I
         last = max(finding.last_ns for finding in by_teller.values())
         text = text_of(ground, times, (), "")
         if not proof:
-            text += "; unless who tells it lies"
+            text += _UNLESS
         several = "s" if len(by_teller) > 1 else ""
         tellers = f"replica{several} {', '.join(map(str, sorted(by_teller)))}"
         yield {**as_suspect(Finding(server, ground, proof, times, first, last, text)), "told_by": tellers}

@@ -56,6 +56,11 @@ def _can_be(name: bytes, entry: Entry) -> bool:
     return sound
 
 
+def _row_of(attributes: fattr3) -> bytes:
+    kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
+    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation).pack()
+
+
 class Copy(Book):
     """Objects with all their attributes."""
 
@@ -77,9 +82,13 @@ class Copy(Book):
     def take_file(self, obj: int, attributes: fattr3) -> None:
         """A file of any type but directory."""
         super().take_file(obj, attributes)
-        kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
-        row = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation)
-        self._note(obj, row.pack())
+        self._note(obj, _row_of(attributes))
+
+    def take_attributes(self, obj: int, attributes: fattr3) -> None:
+        """Later attributes of a file.  Its link count stays, since names are compared with that."""
+        nlink = self.number("SELECT nlink FROM object WHERE id = ?", obj)
+        row = _row_of(attributes._replace(nlink=nlink))
+        self._db.execute("UPDATE copied SET attributes = ? WHERE id = ?", (row, obj))
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
         """A directory whose entries are here."""
@@ -96,7 +105,7 @@ class Copy(Book):
         """Entries have theirs."""
 
     def take_target(self, obj: int, target: bytes) -> None:
-        """The target of a symlink."""
+        """The target of a symlink, or the root of replicated contents."""
         self._db.execute("UPDATE copied SET target = ? WHERE id = ?", (target, obj))
 
     def take_xattr(self, obj: int, name: bytes, value: bytes) -> None:

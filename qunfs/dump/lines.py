@@ -35,6 +35,7 @@ _ID: Final = re.compile(r"[0-9a-f]{16}")
 _TIME: Final = re.compile(r"(-?)([0-9]{1,10})\.([0-9]{9})")
 _MODE: Final = re.compile(r"[0-7]{4}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+_ROOT: Final = re.compile(r"[0-9a-f]{66}")
 _REQUIRED: Final = object()
 
 
@@ -50,7 +51,7 @@ class Header(NamedTuple):
 
 
 class Item(NamedTuple):
-    """An object: its attributes, the target of a symlink, its extended attributes."""
+    """An object: its attributes, a symlink's target or the root of replicated contents, its extended attributes."""
 
     attributes: Attributes
     target: bytes = b""
@@ -134,6 +135,8 @@ def _item(item: Item) -> dict[str, Any]:
             found["store"] = str(UUID(bytes=attributes.store))
         if attributes.generation:
             found["generation"] = attributes.generation
+        if item.target:
+            found["root"] = item.target.hex()
     elif attributes.type in _DEVICES:
         found["device"] = list(attributes.rdev)
     elif attributes.type == ftype3.NF3LNK:
@@ -279,6 +282,7 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> Item:
         size, generation = fields.take("size", int), fields.take("generation", int, 0)
         store = UUID(fields.take("store", str)).bytes if "store" in fields else b""
         assert len(store) in (0, STORE_BYTES)
+        target = bytes.fromhex(fields.matching("root", _ROOT)[0]) if "root" in fields else b""
     elif kind is ftype3.NF3DIR:
         size = DIRECTORY_BYTES
     elif kind is ftype3.NF3LNK:

@@ -17,6 +17,7 @@ from qunfs.dump.lines import Broken, Directory, End, Header, Item, Name, as_argu
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -139,7 +140,7 @@ class Load:
         self._open: _Open | None = None
         self._begun = {ROOT}
         """Objects that are there in part."""
-        self.directories = self.files = self.names = 0
+        self.directories = self.files = self.names = self.replicated = 0
 
     async def run(self, file: BinaryIO) -> End:
         """Load a dump from a file.  Raises LocalError, which names the line if one is wrong."""
@@ -227,6 +228,7 @@ class Load:
         self.names += 1
         if said.item is not None:
             self.files += 1
+            self.replicated += said.item.attributes.store == REPLICATED
             await self._put(said.obj, said.item, 0, 0, ())
         if now.bytes > _PART_BYTES:
             line = now.line

@@ -16,6 +16,7 @@ from qunfs.fsck.namespace_database import State
 from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
+from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.operation import QueryUpdate
 
 _TOGETHER: Final = 256
@@ -28,11 +29,12 @@ _VALUES_TOGETHER: Final = 32
 
 
 class _Wanted(NamedTuple):
-    """Something that an object has besides its attributes: an extended attribute, or (None) a symlink's target."""
+    """Something that an object has besides its attributes: an extended attribute, or (None) a target or root."""
 
     obj: int
     ctime: int
     name: bytes | None
+    method: str = "attr.getxattr"
 
 
 class Reader(Walk):
@@ -71,16 +73,18 @@ class Reader(Walk):
                 continue
             take(obj, attributes)
             if attributes.type is ftype3.NF3LNK:
-                wanted.append(_Wanted(obj, attributes.ctime, None))
+                wanted.append(_Wanted(obj, attributes.ctime, None, "attr.readlink"))
+            elif attributes.store == REPLICATED and attributes.size:
+                wanted.append(_Wanted(obj, attributes.ctime, None, "attr.contents"))
             wanted += [_Wanted(obj, attributes.ctime, name) for name in reply.result]
         for start in range(0, len(wanted), _VALUES_TOGETHER):
             await self._fetch(wanted[start : start + _VALUES_TOGETHER])
 
     async def _fetch(self, wanted: Sequence[_Wanted]) -> None:
         calls = [
-            query_call(SUPERUSER, "attr.readlink", one.obj)
+            query_call(SUPERUSER, one.method, one.obj)
             if one.name is None
-            else query_call(SUPERUSER, "attr.getxattr", one.obj, one.name, large=True)
+            else query_call(SUPERUSER, one.method, one.obj, one.name, large=True)
             for one in wanted
         ]
         for one, reply in zip(wanted, await replies(self._core, calls), strict=True):
@@ -94,6 +98,8 @@ class Reader(Walk):
             if reply is None or not reply.ok:
                 continue
             if one.name is None:
+                if attributes is not None and attributes.type is ftype3.NF3REG:
+                    self._copy.take_attributes(one.obj, attributes)  # a root must go with the size that it had
                 self._copy.take_target(one.obj, reply.result)
             else:
                 self._copy.take_xattr(one.obj, one.name, reply.result)

@@ -17,6 +17,7 @@ from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.journal import JournalFile
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
@@ -82,6 +83,8 @@ class ContentsCheck:
                 text = "the file is gone" if gone else ""
             elif attributes.type is not ftype3.NF3REG:
                 text = "the object is no file that has contents"
+            elif attributes.store == REPLICATED:
+                text = "the file's contents are replicated by now, and this copy is left over"
             elif attributes.store not in (b"", self._store.identity):
                 text = "the file's contents are another client's by now"
             else:

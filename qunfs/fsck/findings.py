@@ -32,6 +32,10 @@ class Kind(StrEnum):
     """Local contents of what is no file, or another client's by now."""
     NO_CONTENTS = "file-without-contents"
     """A file whose contents should be here."""
+    LOST_BLOCKS = "file-with-lost-blocks"
+    """A file with replicated contents of which a part is on no server, or makes no sense."""
+    COPIES = "too-few-copies"
+    """Blocks that fewer than t+b+1 servers have."""
     REPLICA = "replica-contradicts"
     """A replica said what a correct one does not say."""
 

@@ -14,6 +14,7 @@ from qunfs.objects.codes import (
     FILE_BYTES_MAX,
     LINK_MAX,
     PATH_MAX,
+    REPLICATED,
     STORE_BYTES,
     SUBDIRECTORIES_MAX,
     TIME_MAX,
@@ -23,6 +24,7 @@ from qunfs.objects.codes import (
     ftype3,
     nfsstat3,
 )
+from qunfs.objects.contents import is_root
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, ROOT, is_directory, is_valid
 from qunfs.objects.invocation import Invocation, Refusal, update
@@ -34,6 +36,7 @@ from qunfs.objects.state import (
     DIRECTORY_ROW,
     DUMP_ROW,
     FIRST_COOKIE,
+    ROOT_ROW,
     TARGET_ROW,
     XATTR_ROWS,
     Attributes,
@@ -94,9 +97,9 @@ def begin(call: Invocation) -> None:
 def put(call: Invocation) -> None:
     """Of (pieces): put pieces of objects there, one of each object.
 
-    A piece is (id, attributes or None, target of a symlink, extended attributes, and of a directory parent, next
-    cookie and entries).  Refused with the id: INVAL for what no object can have, EXIST when there is something else,
-    STALE when there has been and is no more.
+    A piece is (id, attributes or None, target of a symlink or root of replicated contents, extended attributes, and of
+    a directory parent, next cookie and entries).  Refused with the id: INVAL for what no object can have, EXIST when
+    there is something else, STALE when there has been and is no more.
     """
     _require_superuser(call)
     pieces: tuple[Any, ...] = call.argument[0]
@@ -141,7 +144,7 @@ def _put(view: ObjectView, piece: Any) -> None:
     if attributes is not None:
         view.put(ATTRIBUTES_ROW, attributes.pack())
         if target:
-            view.put(TARGET_ROW, target)
+            view.put(TARGET_ROW if attributes.type == _SYMLINK else ROOT_ROW, target)
         if obj == ROOT:
             view.delete(DUMP_ROW)
 
@@ -161,9 +164,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         or not (TIME_MIN <= atime <= TIME_MAX and TIME_MIN <= mtime <= TIME_MAX and TIME_MIN <= ctime <= CTIME_MAX)
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)
         or (kind not in _DEVICES and (major or minor))
-        or (kind == _SYMLINK) != bool(target)
-        or len(target) >= PATH_MAX
-        or b"\0" in target
+        or not (is_root(target, size) if store == REPLICATED else _is_target(kind, target))
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:
@@ -173,6 +174,10 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     if not sound:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation)
+
+
+def _is_target(kind: int, target: bytes) -> bool:
+    return (kind == _SYMLINK) == bool(target) and len(target) < PATH_MAX and b"\0" not in target
 
 
 def _enter(view: ObjectView, parent: int, next_cookie: int, entries: Any) -> None:

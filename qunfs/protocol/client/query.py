@@ -5,7 +5,7 @@ from typing import Final
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.repair import repair
-from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.operation import Call, Code, Operation
 
 _QUICK_RETRIES: Final = 2
@@ -27,7 +27,8 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
     for item in items:
         code = Code.OK if item.result is None else item.result.code
         if code is not Code.OK and code is not Code.FAILED:
-            raise OperationRefused(f"replicas refused the query: {_why(code, item.operation)}")
+            text = f"replicas refused the query: {_why(code, item.operation)}"
+            raise WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
     return [item.answer() for item in items]
 
 

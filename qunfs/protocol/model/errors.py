@@ -58,7 +58,7 @@ class NoRoom(OperationRefused):
 
 
 class WrongType(OperationRefused):
-    """An object is of another type than the update says."""
+    """An object is of another type than the operation says."""
 
 
 class WrongClock(OperationRefused):

@@ -1,0 +1,199 @@
+"""``qunfs contents``: turn replicated contents on, and look after them."""
+
+import re
+import shlex
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from qunfs.cli.enable_contents import enable
+from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.superuser import superuser_of
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+    from qunfs.nfs.service import MetadataService
+    from qunfs.upkeep.survey import Survey
+
+EXIT_LEFT: Final = 4
+SAFE_GRACE_S: Final = 3600
+"""More than a root may come after its blocks, with clocks as far apart as they may be."""
+_UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
+
+AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only tell; change nothing.")]
+Wait = Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")]
+
+
+@app.callback()
+def top() -> None:
+    """Turn replicated contents on, and look after them.
+
+    Nothing here runs by itself: run gc daily and scrub weekly.  Mounts may go on working meanwhile.
+
+    \b
+    Example:
+      qunfs contents enable c && qunfs contents push c
+      qunfs contents gc c
+
+    Exit codes: 0 done, 4 done in part, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+
+
+app.command()(enable)
+
+
+@app.command()
+def gc(
+    directory: ClusterDirectory,
+    grace: Annotated[str, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 24h, 7d.")] = "24h",
+    nobody_writes: Annotated[
+        bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
+    ] = False,
+    dry_run: DryRun = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Free the room of removed and overwritten contents.
+
+    One run marks the blocks that no file names, and a run after the grace deletes them.  To get the room at once, stop
+    all mounts, NFS servers and pushes that write, and give a grace of 0.
+
+    \b
+    Example:
+      qunfs contents gc c
+      qunfs contents gc c --grace 0 --nobody-writes
+
+    Exit codes: 0 done, 4 done but for some servers, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.cli import contents_reports as reports
+    from qunfs.cli.contents_work import run
+    from qunfs.upkeep.collecting import collect
+
+    seconds = _seconds(grace)
+    if seconds < SAFE_GRACE_S and not nobody_writes:
+        why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
+        raise typer.BadParameter(why, param_hint="--grace")
+    loaded, name = _replicated(directory, client, changes=True)
+    done = run(loaded, name, wait, lambda survey, _: collect(survey, seconds * 10**9, dry_run))
+    if as_json:
+        reports.print_json(done, dry_run=dry_run, grace_s=seconds)
+    else:
+        reports.tell_collected(done, grace, dry_run)
+    if done.left_out:
+        raise typer.Exit(EXIT_LEFT)
+
+
+@app.command()
+def scrub(
+    directory: ClusterDirectory,
+    quick: Annotated[bool, typer.Option("--quick", help="Read only blocks that a server says it lacks.")] = False,
+    source: Annotated[
+        Path | None,
+        typer.Option("--from", metavar="DIR", help="After a load: the old cluster, to take missing blocks from."),
+    ] = None,
+    dry_run: DryRun = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Read every copy of every block, and replace the bad ones.
+
+    It names servers that lie and files that are lost.  With --quick it fills a new or emptied server.
+
+    \b
+    Example:
+      qunfs contents scrub c
+      qunfs contents scrub c --quick
+
+    Exit codes: 0 all blocks have their copies now, 4 some have not or a server needs attention, 1 failed (one line
+    says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.cli import contents_reports as reports
+    from qunfs.cli.contents_work import post_scrub, run
+    from qunfs.upkeep.scrubbing import Scrub, Scrubbed
+
+    loaded, name = _replicated(directory, client, changes=not dry_run)
+    old = None if source is None else cluster.load(source)
+    if old is not None and old.key_fingerprint != loaded.key_fingerprint:
+        raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/dump.md)")
+
+    async def work(survey: "Survey", _: "MetadataService") -> Scrubbed:
+        done = await Scrub(survey, quick=quick, dry_run=dry_run).run()
+        if not dry_run:
+            await post_scrub(survey.holders.blocks, name, done, quick)
+        return done
+
+    done = run(loaded, name, wait, work, old)
+    if as_json:
+        reports.print_json(done, dry_run=dry_run, lost=[path for _, path in done.lost])
+    else:
+        reports.tell_scrubbed(done)
+    if done.short or done.lost or done.left_out or any(held.trouble for held in done.servers):
+        raise typer.Exit(EXIT_LEFT)
+
+
+@app.command()
+def push(
+    directory: ClusterDirectory,
+    contents: Annotated[
+        Path | None, typer.Option(metavar="PATH", help="The contents folder; DIR/clients/NAME/contents by default.")
+    ] = None,
+    dry_run: DryRun = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 60.0,
+) -> None:
+    """Move the files of a contents folder to the servers.
+
+    Unmount what uses the folder first.  A local copy goes when the servers have the file, so a push that was broken
+    off can be run again.  Modification times stay.
+
+    \b
+    Example:
+      qunfs contents push c
+      qunfs contents push c --contents c/clients/client-2/contents
+
+    Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.blocks.vault import Vault
+    from qunfs.cli import contents_reports as reports
+    from qunfs.cli.contents_work import impatient, run
+    from qunfs.upkeep import pushing
+
+    loaded, name = _replicated(directory, client, changes=not dry_run)
+    folder = contents or loaded.contents_directory(name)
+
+    async def work(survey: "Survey", service: "MetadataService") -> pushing.Pushed:
+        async with impatient(survey.holders.blocks, wait):
+            return await pushing.push(survey, service, Vault(survey.holders.blocks, survey.seal), folder, dry_run)
+
+    done = run(loaded, name, wait, work)
+    if as_json:
+        reports.print_json(done, dry_run=dry_run)
+    else:
+        reports.tell_pushed(done, dry_run)
+    if done.left:
+        raise typer.Exit(EXIT_LEFT)
+
+
+def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
+    from qunfs import cluster
+
+    loaded = cluster.load(directory)
+    if not loaded.replicates_contents:
+        raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {shlex.quote(str(directory))}")
+    return loaded, superuser_of(loaded, client, changes).name
+
+
+def _seconds(text: str) -> int:
+    match = re.fullmatch(r"([0-9]{1,9})([smhd])", "0s" if text == "0" else text)
+    if match is None:
+        raise typer.BadParameter("give a whole number and a unit, as in 90m, 24h or 7d", param_hint="--grace")
+    return int(match[1]) * _UNITS_S[match[2]]

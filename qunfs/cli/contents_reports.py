@@ -1,0 +1,73 @@
+"""What gc, scrub and push print."""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
+from typing import TYPE_CHECKING
+
+from rich.filesize import decimal as size
+from rich.table import Column, Table
+from rich.text import Text
+
+from qunfs.cli.output import console, counted
+
+if TYPE_CHECKING:
+    from qunfs.upkeep.collecting import Collected
+    from qunfs.upkeep.pushing import Pushed
+    from qunfs.upkeep.scrubbing import Scrubbed
+
+
+def print_json(done: "Collected | Scrubbed | Pushed", **more: object) -> None:
+    """An outcome for programs."""
+    print(json.dumps(asdict(done) | more, indent=2))
+
+
+def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> None:
+    """Figures and plain texts."""
+    table = Table(*[Column(head, justify="right", overflow="fold") for head in heads])
+    for row in rows:
+        table.add_row(*[Text(cell if isinstance(cell, str) else f"{cell:,}") for cell in row])
+    console().print(table)
+
+
+def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
+    """The outcome of gc."""
+    deleted = "to be deleted" if dry_run else "deleted"
+    rows = [
+        (s.server, s.named, s.waiting, size(s.waiting_bytes), s.deleted, size(s.deleted_bytes)) for s in done.servers
+    ]
+    print_table(("block server", "in use", "garbage kept", "size", deleted, "size"), rows)
+    _tell_troubles(done.left_out)
+    if done.damaged_files:
+        print(f"{counted(done.damaged_files, 'file')} cannot be read in full: qunfs contents scrub says which")
+    freed = size(sum(swept.deleted_bytes for swept in done.servers))
+    print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
+    if waiting := sum(swept.waiting_bytes for swept in done.servers):
+        print(f"{size(waiting)} can go {grace} after a run has marked them; for room now see: qunfs contents gc --help")
+
+
+def tell_scrubbed(done: "Scrubbed") -> None:
+    """The outcome of scrub."""
+    rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
+    print_table(("block server", "good copies", "missing or wrong", "made"), rows)
+    _tell_troubles({held.server: held.trouble for held in done.servers if held.trouble} | done.left_out)
+    for _, path in done.lost:
+        print(f"{path}: cannot be read in full; restore it or remove it")
+    if done.local_files:
+        print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
+    outcome = f"{done.mended} mended, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
+    print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
+
+
+def tell_pushed(done: "Pushed", dry_run: bool) -> None:
+    """The outcome of push."""
+    for path, why in done.left.items():
+        print(f"{path} stays local: {why}")
+    print(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")
+    if done.elsewhere:
+        print(f"other contents folders have {counted(done.elsewhere, 'file')}: push each of those too")
+
+
+def _tell_troubles(troubles: Mapping[int, str]) -> None:
+    for server, why in sorted(troubles.items()):
+        print(f"block server {server} was left out: {why}")

@@ -1,0 +1,133 @@
+"""Runs the work of the commands on replicated contents: connections, the progress bar, errors."""
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from typing import Final, TypeVar
+
+import trio
+import typer
+
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.sealing import Seal
+from qunfs.cli.output import Status, say, ways_out
+from qunfs.cli.superuser import not_done, rarely, run_as
+from qunfs.cli.suspects import as_suspect, of_blocks
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+from qunfs.driver.registers import open_registers
+from qunfs.fsck.findings import Fault, Kind, Report
+from qunfs.nfs.service import MetadataService
+from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.upkeep import notices, scrubbing
+from qunfs.upkeep.holders import Holders
+from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.presence import suspects_to_tell
+from qunfs.upkeep.survey import Survey
+
+_BAR_AFTER_S: Final = 2.0
+_BAR_WIDTH: Final = 24
+_POST_S: Final = 15.0
+
+T = TypeVar("T")
+
+
+def bar(what: str, done: int, total: int) -> str:
+    """A line of progress."""
+    if not total:
+        return what
+    filled = _BAR_WIDTH * min(done, total) // total
+    return f"[{'#' * filled:.<{_BAR_WIDTH}}] {done:,} of {max(done, total):,} {what}"
+
+
+@asynccontextmanager
+async def surveying(
+    core: QuClient, client: str, show: Callable[[str], None], source: Cluster | None = None
+) -> AsyncIterator[Survey]:
+    """``source``: another cluster to take missing blocks from.  Raises LocalError."""
+    async with AsyncExitStack() as stack:
+
+        async def connected(blocks: BlockClient) -> BlockClient:
+            await stack.enter_async_context(blocks.running())
+            return blocks
+
+        others = None if source is None else Holders(await connected(BlockClient(source)))
+        holders = Holders(await connected(BlockClient(core.cluster, client)), others)
+        seal, inventory = Seal(core.cluster.contents_key(client)), stack.enter_context(Inventory(core.cluster.n))
+        yield Survey(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+
+
+def run(
+    loaded: Cluster,
+    client: str,
+    wait: float,
+    work: Callable[[Survey, MetadataService], Awaitable[T]],
+    source: Cluster | None = None,
+) -> T:
+    """What comes of some work.  If nothing does, this says why and ends the command."""
+    with _progress() as show:
+
+        async def surveyed(core: QuClient, service: MetadataService) -> T:
+            async with surveying(core, client, show, source) as survey:
+                return await work(survey, service)
+
+        result = run_as(loaded, client, wait, show, surveyed)
+        if result is None:
+            raise KeyboardInterrupt
+        return result
+
+
+@contextmanager
+def _progress() -> Iterator[Callable[[str], None]]:
+    line = Status()
+    try:
+        yield rarely(line, _BAR_AFTER_S)
+    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
+        line.clear()
+        raise typer.Exit(not_done(_first(error), 1)) from error
+    line.clear()
+
+
+def _first(error: BaseException) -> BaseException:
+    """Tasks that fail together do so for one reason."""
+    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+@asynccontextmanager
+async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
+    """Raises LocalError when something waits for block servers for longer than this."""
+
+    async def watch() -> None:
+        while (waiting := blocks.waiting(wait)) is None:  # noqa: ASYNC110 - no event tells of it
+            await trio.sleep(0.5)
+        raise LocalError(f"{waiting}; give a longer --wait, {ways_out(blocks.cluster.directory)}")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
+    """Leave the outcome where status finds it."""
+    findings, now = blocks.findings(), time.time_ns()
+    for held in done.servers:
+        if held.trouble == scrubbing.WITHHOLDS:
+            findings.append(Finding(held.server, Ground.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble))
+    suspects = suspects_to_tell(as_suspect(of_blocks(finding)) for finding in findings)
+    fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
+    with trio.move_on_after(_POST_S), suppress(QunfsError):
+        async with open_registers(blocks.cluster, client=client) as registers:
+            await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
+        return
+    say("status will not know of this scrub: the replicas did not take its outcome")
+
+
+async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
+    """The part of fsck that is about blocks.  Whatever stops it, the rest of the report stands."""
+    try:
+        async with surveying(core, client, show) as survey:
+            scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
+    except* LocalError as errors:
+        report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {_first(errors)}", path="blocks"))

@@ -1,0 +1,92 @@
+"""Deletes the blocks that no file names.
+
+A new root consists of blocks of the old one and of blocks that were put at most FRESH_NS before, and a put pardons.  So
+when a block has stayed condemned for longer than that, no file can come to name it any more.  If a survey that *begins*
+after this does not find it, it is garbage for good.  All times are those of the server that has the block.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import compress
+from typing import Final
+
+from qunfs.blocks.messages import Listed
+from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.upkeep.survey import Survey
+
+_WHENEVER: Final = 1 << 62
+
+
+@dataclass(slots=True)
+class Swept:
+    """The copies on one server, by what became of them."""
+
+    server: int
+    named: int = 0
+    waiting: int = 0
+    waiting_bytes: int = 0
+    deleted: int = 0
+    deleted_bytes: int = 0
+
+
+@dataclass(slots=True)
+class Collected:
+    """What a collection did, or would do."""
+
+    files: int
+    blocks: int
+    damaged_files: int
+    servers: list[Swept]
+    left_out: dict[int, str] = field(default_factory=dict)
+
+
+async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:
+    """With a grace of 0, what is condemned goes in the same run.  Raises LocalError before it has changed anything."""
+    holders, inventory = survey.holders, survey.inventory
+    sweep = _Sweep(survey, grace_ns, dry_run)
+    await holders.each(sweep.read_clock)
+    holders.require_enough()
+    await survey.find_blocks()
+    await holders.each(sweep.run)
+    damaged = len(inventory.hurt(FINDINGS_MAX))
+    return Collected(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out)
+
+
+class _Sweep:
+    def __init__(self, survey: Survey, grace_ns: int, dry_run: bool) -> None:
+        self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
+        self._began: dict[int, int] = {}
+        self._done = self._total = 0
+        self.swept = [Swept(server) for server in range(survey.holders.quorums.n)]
+
+    async def read_clock(self, server: int) -> None:
+        usage = await self._blocks.usage(server)
+        self._began[server] = usage.now_ns
+        self._total += usage.blocks
+
+    async def run(self, server: int) -> None:
+        after = b""
+        while page := await self._blocks.listing(server, after):
+            after = page[-1].name
+            await self._sweep(self.swept[server], page)
+            self._done += len(page)
+            self._survey.progress("copies judged", self._done, self._total)
+
+    async def _sweep(self, swept: Swept, page: Sequence[Listed]) -> None:
+        named: list[Listed] = []
+        garbage: list[Listed] = []
+        for listed in page:
+            (named if self._survey.inventory.is_named(listed.name) else garbage).append(listed)
+        server, began = swept.server, self._began[swept.server]
+        before = began - self._grace_ns if self._grace_ns else _WHENEVER
+        due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
+        if not self._dry_run:
+            await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
+            await self._blocks.condemn(server, [one.name for one in garbage if not one.condemned_ns], began)
+            due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
+        freed = sum(one.size for one in due)
+        swept.named += len(named)
+        swept.deleted += len(due)
+        swept.deleted_bytes += freed
+        swept.waiting += len(garbage) - len(due)
+        swept.waiting_bytes += sum(one.size for one in garbage) - freed

@@ -1,0 +1,90 @@
+"""Which blocks the files name: a temporary database, so that memory stays flat.
+
+A block is noted once for each depth at which it occurs.  So a tree whose children are all alike costs one node for each
+level, and a block that is one file's data still has its children found where it is another file's node.
+"""
+
+# ruff: noqa: S608 - only our own names of tables go into statements
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from qunfs.blocks import tree
+from qunfs.blocks.names import HOLE
+from qunfs.fsck.namespace_database import Book
+
+_SCHEMA: Final = (
+    "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
+    "CREATE TABLE block (name BLOB, depth INTEGER, parent BLOB, PRIMARY KEY (name, depth, parent)) WITHOUT ROWID",
+    "CREATE INDEX node ON block (depth, name) WHERE depth > 0",
+    "CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID",
+    "CREATE TABLE local (id INTEGER PRIMARY KEY)",
+)
+_HURT: Final = """
+WITH RECURSIVE hurt (name, depth) AS (
+    SELECT name, depth FROM lost UNION SELECT b.parent, b.depth + 1 FROM hurt JOIN block b USING (name, depth))
+SELECT DISTINCT id FROM hurt JOIN root USING (name, depth) ORDER BY id LIMIT ?
+"""
+_IDS_TOGETHER: Final = 1024
+
+
+class Inventory(Book):
+    """The book of a check, with roots and blocks."""
+
+    def __init__(self, n: int) -> None:
+        super().__init__(n)
+        for statement in _SCHEMA:
+            self._db.execute(statement)
+
+    def take_root(self, obj: int, root: bytes) -> None:
+        depth, name = tree.split(root)
+        self._db.execute("INSERT OR IGNORE INTO root VALUES (?, ?, ?)", (name, depth, obj))
+        self.take_blocks([name], depth, HOLE)
+
+    def take_local(self, obj: int) -> None:
+        """A file whose contents are in some client's folder."""
+        self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
+
+    def take_blocks(self, names: Iterable[bytes], depth: int, parent: bytes) -> None:
+        rows = [(name, depth, parent) for name in set(names) - {HOLE}]
+        self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?)", rows)
+
+    def take_lost(self, name: bytes) -> None:
+        """A block that is of no use to any file."""
+        self._db.execute("INSERT OR IGNORE INTO lost SELECT name, depth FROM block WHERE name = ?", (name,))
+
+    def take_bad_node(self, name: bytes, depth: int) -> None:
+        """A block that is no node, although it may be good data of another file."""
+        self._db.execute("INSERT OR IGNORE INTO lost VALUES (?, ?)", (name, depth))
+
+    def ids(self, table: str) -> Iterator[list[int]]:
+        """Pages of the objects that are ``listed``, or ``local``."""
+        after = 0
+        while page := self.rows(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, _IDS_TOGETHER):
+            (after,) = page[-1]
+            yield [obj for (obj,) in page]
+
+    def names(self, together: int, depth: int | None = None) -> Iterator[list[bytes]]:
+        """Pages of all blocks, or of the nodes at a depth."""
+        which = "" if depth is None else f"depth > 0 AND depth = {depth} AND"
+        query, after = f"SELECT DISTINCT name FROM block WHERE {which} name > ? ORDER BY name LIMIT ?", b""
+        while page := self.rows(query, after, together):
+            (after,) = page[-1]
+            yield [name for (name,) in page]
+
+    def is_named(self, name: bytes) -> bool:
+        return bool(self.rows("SELECT 1 FROM block WHERE name = ? LIMIT 1", name))
+
+    def depth(self) -> int:
+        """Of the deepest tree."""
+        return self.number("SELECT coalesce(max(depth), 0) FROM root")
+
+    def count(self, table: str) -> int:
+        return self.number(f"SELECT count(*) FROM {table}")
+
+    def blocks(self) -> int:
+        return self.number("SELECT count(DISTINCT name) FROM block")
+
+    def hurt(self, most: int) -> list[int]:
+        """The files that lack something."""
+        return [obj for (obj,) in self.rows(_HURT, most)]

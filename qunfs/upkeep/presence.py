@@ -1,0 +1,139 @@
+"""Mounts and NFS servers, seen from every machine.
+
+A client has the registers ``mounts/NAME/0``, ``mounts/NAME/1`` and so on.  A mount takes the first that no other is
+using, so readers can stop at the first that was never written.  If two take the same, the loser notices and moves on.
+Nothing is written at the end: a record that is not renewed ages out.
+"""
+
+import logging
+import socket
+import time
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+import trio
+
+import qunfs
+from qunfs.cluster import Cluster
+from qunfs.driver.registers import Registers
+from qunfs.mounts import MountRecord
+from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.registers.variants import u_dissemination
+from qunfs.upkeep import notices
+from qunfs.upkeep.notices import Notice
+
+RENEW_S: Final = 30.0
+LOOK_S: Final = 2.0
+"""How soon news is published, and a new place is checked."""
+AGE_MAX_S: Final = 120.0
+PLACES: Final = 64
+OPEN_FILES: Final = "open files"
+"""Among a mount's counters."""
+
+_SUSPECTS_MAX: Final = 16
+_WHO: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
+_RECORD: Final = {**_WHO, "version": str, "file_version": int, "open_files": int, "waiting": str, "suspects": list}
+_SUSPECT: Final = {"server": int, "evidence": str, "count": int, "first": int, "last": int, "text": str}
+
+log = logging.getLogger("qunfs.mount")
+
+
+async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
+    """Keep a mount's record in a register until cancelled, whatever goes wrong with that."""
+    while True:
+        try:
+            await _publish(cluster(), record)
+        except* (QunfsError, OSError) as errors:
+            log.warning("status on other machines will not show this mount: %s", errors.exceptions[0])
+        await trio.sleep(RENEW_S)
+
+
+async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
+    client = record().client
+    if cluster.client(client).rights != "rw":
+        return
+    registers = Registers(cluster, u_dissemination(cluster.t), client)
+    async with registers.running():
+        place = None
+        while True:
+            told = record()
+            fields = fields_of(cluster, told)
+            before, place = place, await _find_place(registers, client, fields, place)
+            await notices.post(registers, _register(client, place), client, fields)
+            with trio.move_on_after(RENEW_S):
+                await trio.sleep(LOOK_S)
+                while place == before and _news(record()) == _news(told):  # noqa: ASYNC110 - records are made anew
+                    await trio.sleep(LOOK_S)
+
+
+def _news(record: MountRecord) -> object:
+    return bool(record.waiting), {(suspect["server"], suspect["evidence"]) for suspect in record.suspects}
+
+
+def fields_of(cluster: Cluster, record: MountRecord) -> Notice:
+    """What is published of a mount."""
+    fields = {
+        **_here(cluster),
+        "pid": record.pid,
+        "mountpoint": record.mountpoint,
+        "since": int(record.since),
+        "version": qunfs.__version__,
+        "file_version": record.file_version,
+        "open_files": int(record.statistics.get(OPEN_FILES, 0)),
+        "waiting": record.waiting or "",
+        "suspects": suspects_to_tell(record.suspects),
+    }
+    return notices.shaped(fields, _RECORD)
+
+
+def _here(cluster: Cluster) -> Notice:
+    fields = {"host": socket.gethostname(), "directory": str(cluster.directory.resolve())}
+    return notices.shaped(fields, dict.fromkeys(fields, str))
+
+
+def is_here(cluster: Cluster, notice: Notice) -> bool:
+    """Whether a mount is one of those that keep a record in this cluster directory too."""
+    return _here(cluster).items() <= notice.items()
+
+
+def suspects_to_tell(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
+    """The gravest, as they go into a notice."""
+    gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
+    return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]
+
+
+def suspects_in(notice: Notice, n: int) -> list[Notice]:
+    """Those that make sense."""
+    told = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
+    return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
+
+
+async def _find_place(registers: Registers, client: str, own: Notice, last: int | None) -> int:
+    for place in range(PLACES) if last is None else (last, *range(PLACES)):
+        there = await _record_at(registers, client, place)
+        if not there or all(there[name] == own[name] for name in _WHO):
+            return place
+    raise LocalError(f"client {client} has {PLACES} other mounts: give some of them a client of their own")
+
+
+async def mounts_of(registers: Registers, client: str) -> list[Notice]:
+    """The records that a client's mounts have renewed lately.  Waits while too few servers answer."""
+    found = []
+    for place in range(PLACES):
+        notice = await _record_at(registers, client, place)
+        if notice is None:
+            break
+        if notice:
+            found.append({**notice, "suspects": suspects_in(notice, registers.cluster.n)})
+    return found
+
+
+async def _record_at(registers: Registers, client: str, place: int) -> Notice | None:
+    notice = await notices.read(registers, _register(client, place), _RECORD)
+    if notice and (notice["client"] != client or time.time() - notice["at"] > AGE_MAX_S):
+        return {}
+    return notice
+
+
+def _register(client: str, place: int) -> str:
+    return f"mounts/{client}/{place}"

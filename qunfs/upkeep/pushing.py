@@ -1,0 +1,216 @@
+"""Moves the files of a contents folder to the block servers.
+
+First the blocks, then the root, and only then does the local copy go.  So a push may be killed anywhere and run again.
+"""
+
+import errno
+import os
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.blocks.vault import Vault
+from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.fsck.walk import SUPERUSER
+from qunfs.fuse_client.contents import ContentStore, is_cut, is_marked, read_all
+from qunfs.fuse_client.journal import JournalFile
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, fattr3, ftype3, nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
+from qunfs.objects.contents import FRESH_NS
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.operation import Credentials
+from qunfs.upkeep.survey import Survey
+
+STEP_BYTES: Final = 16 * BLOCK_BYTES
+ANCHOR_AFTER_NS: Final = FRESH_NS // 5
+_FILES_AT_ONCE: Final = 8
+
+
+@dataclass(slots=True)
+class Pushed:
+    """What a push did, or would do."""
+
+    files: int = 0
+    bytes: int = 0
+    elsewhere: int = 0
+    """Files whose contents are in other folders."""
+    left: dict[str, str] = field(default_factory=dict)
+    """By path, why a file stays local."""
+
+
+class _Stays(Exception):
+    """One file cannot be moved."""
+
+
+async def push(survey: Survey, service: MetadataService, vault: Vault, folder: Path, dry_run: bool) -> Pushed:
+    """Raises LocalError when the folder is in use or has unsent updates, and when servers take no more blocks."""
+    if not os.path.exists(folder / "store"):  # noqa: ASYNC240 - nothing else runs yet
+        raise LocalError(f"{folder} is no contents folder: name one with --contents, or its client with --client")
+    with closing(ContentStore(folder)) as store:
+        if JournalFile(folder).backlog().entries:
+            raise LocalError(f"{folder} holds updates that its last mount has not sent: mount and unmount it first")
+        return await _Push(survey, service, vault, store, dry_run).run()
+
+
+class _Anchor:
+    """A file that names what a long push has stored so far.  Without it, those blocks would be garbage in time."""
+
+    def __init__(self, service: MetadataService, store: bytes) -> None:
+        self._service, self._name = service, b".qunfs-push-" + store.hex().encode()
+        self._obj = 0
+
+    async def hold(self, version: Version, stored: int) -> None:
+        if not self._obj:
+            made = await self._service.create(SUPERUSER, ROOT, self._name, createmode3.GUARDED, sattr3(mode=0o600))
+            _expect(made.status)
+            self._obj = made.obj
+        held = await self._service.commit(SUPERUSER, self._obj, sattr3(size=version.size), None, version.root, stored)
+        _expect(held.status)
+
+    async def remove(self) -> None:
+        """Also one that a killed push has left."""
+        await self._service.remove(SUPERUSER, ROOT, self._name)
+        self._obj = 0
+
+
+class _Push:
+    def __init__(
+        self, survey: Survey, service: MetadataService, vault: Vault, store: ContentStore, dry_run: bool
+    ) -> None:
+        self._survey, self._service, self._vault, self._store, self._dry_run = survey, service, vault, store, dry_run
+        self._anchor, self._anchor_lock = _Anchor(service, store.identity), trio.Lock()
+        self._pushed = Pushed()
+        self._left: dict[int, str] = {}
+        self._total = self._sent = 0
+
+    async def run(self) -> Pushed:
+        inventory = self._survey.inventory
+        if not self._dry_run:
+            await self._anchor.remove()
+        await self._survey.find_files(self._sort)
+        objects = (obj for page in inventory.ids("local") for obj in page)
+        async with trio.open_nursery() as nursery:
+            for _ in range(_FILES_AT_ONCE):
+                nursery.start_soon(self._work, objects)
+        paths = await self._survey.paths(list(self._left))
+        self._pushed.left = dict(sorted(zip(paths, self._left.values(), strict=True)))
+        return self._pushed
+
+    def _sort(self, obj: int, attributes: fattr3, _root: bytes) -> None:
+        if self._may_be_here(attributes):
+            self._survey.inventory.take_local(obj)
+            self._total += attributes.size
+        elif attributes.store != REPLICATED:
+            self._pushed.elsewhere += bool(attributes.store and attributes.size)
+        elif not self._dry_run:
+            self._store.detach(obj)  # a push was killed just before it did so
+
+    def _may_be_here(self, attributes: fattr3) -> bool:
+        return attributes.type is ftype3.NF3REG and attributes.store in (b"", self._store.identity)
+
+    async def _work(self, objects: Iterator[int]) -> None:
+        for obj in objects:
+            fd = None
+            try:
+                fd = self._store.open(obj)
+                await self._move(obj, fd)
+            except (_Stays, OSError, OperationRefused) as error:
+                if len(self._left) < FINDINGS_MAX:
+                    self._left[obj] = str(error)
+            finally:
+                if fd is not None:
+                    os.close(fd)
+
+    async def _move(self, obj: int, fd: int | None) -> None:
+        attributes = (await self._service.getattr(SUPERUSER, obj)).obj_attributes
+        if attributes is None or not self._may_be_here(attributes) or (fd is None and not attributes.store):
+            return
+        if fd is not None:
+            attributes = await self._with_last_write(obj, attributes, os.fstat(fd))
+        elif attributes.size:
+            raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
+        if not self._dry_run:
+            await self._replace(obj, fd, attributes)
+        self._pushed.files += 1
+        self._pushed.bytes += attributes.size
+
+    async def _with_last_write(self, obj: int, known: fattr3, status: os.stat_result) -> fattr3:
+        """Record a write that a killed mount has not, as the next mount would."""
+        if not is_marked(status):
+            if status.st_size < known.size:
+                raise _Stays(f"the folder has {status.st_size} of its {known.size} bytes: restore or truncate it")
+            if status.st_size == known.size or is_cut(status):
+                return known
+        if self._dry_run:
+            return known._replace(size=status.st_size)
+        mtime = max(status.st_mtime_ns, known.mtime)
+        new = sattr3(size=status.st_size, mtime=mtime, wrote=True, store=self._store.identity)
+        result = await self._service.setattr(Credentials(known.uid, known.gid), obj, new, known.ctime)
+        _expect(result.status)
+        assert result.obj_wcc.after is not None
+        self._total += status.st_size - known.size
+        return result.obj_wcc.after
+
+    async def _replace(self, obj: int, fd: int | None, attributes: fattr3) -> None:
+        if attributes.size <= STEP_BYTES:
+            await self._send(obj, fd, attributes)
+        else:
+            async with self._anchor_lock:
+                try:
+                    await self._send(obj, fd, attributes)
+                finally:
+                    await self._anchor.remove()
+        self._store.detach(obj)
+
+    async def _send(self, obj: int, fd: int | None, attributes: fattr3) -> None:
+        draft, stored = Draft(self._vault), time.time_ns()
+        for offset, data in () if fd is None else _data_of(fd, attributes.size):
+            if draft.weight >= STEP_BYTES and attributes.size > STEP_BYTES:
+                await self._store_blocks(draft, draft.size)
+                if time.time_ns() - stored > ANCHOR_AFTER_NS:
+                    await self._anchor.hold(draft.base, stored)
+                    stored = time.time_ns()
+            draft.write(offset, data)
+        await self._store_blocks(draft, attributes.size)
+        _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored)).status)
+
+    async def _store_blocks(self, draft: Draft, size: int) -> None:
+        try:
+            version = await draft.store(size, cached=False)
+        except OSError as error:
+            raise LocalError(f"{error.strerror}; what has not been pushed stays local: push again later") from error
+        self._sent += size - draft.base.size
+        draft.begin_at(version)
+        self._survey.progress(f"MiB pushed, {self._pushed.files:,} files", self._sent >> 20, self._total >> 20)
+
+
+def _expect(status: nfsstat3) -> None:
+    if status is nfsstat3.NFS3ERR_NOT_SYNC:
+        raise _Stays("it was changed meanwhile: push again")
+    if status is not nfsstat3.NFS3_OK:
+        raise _Stays(f"replicas answer {status.name}: push again")
+
+
+def _data_of(fd: int, size: int) -> Iterator[tuple[int, bytes]]:
+    """Offset and bytes of each block of a file that is not all hole."""
+    offset = 0
+    while (offset := _next_data(fd, offset, size)) < size:
+        offset -= offset % BLOCK_BYTES
+        yield offset, read_all(fd, min(BLOCK_BYTES, size - offset), offset)
+        offset += BLOCK_BYTES
+
+
+def _next_data(fd: int, offset: int, size: int) -> int:
+    try:
+        return os.lseek(fd, offset, os.SEEK_DATA)
+    except OSError as error:
+        return size if error.errno == errno.ENXIO else offset

@@ -1,0 +1,180 @@
+"""Counts the copies of every block that a file names, and makes those that are missing."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from qunfs.blocks import placing
+from qunfs.blocks.messages import NAMES_MAX
+from qunfs.blocks.sealing import Damaged
+from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind, Report
+from qunfs.upkeep.holders import READ_TOGETHER, Copies
+from qunfs.upkeep.survey import Survey
+
+WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
+REGISTER: Final = "contents/scrubbed"
+NOTICE: Final = {"blocks": int, "short": int, "lost_files": int, "quick": bool, "suspects": list}
+"""What status is told of the last scrub."""
+
+
+@dataclass(slots=True)
+class Held:
+    """The copies on one server."""
+
+    server: int
+    good: int = 0
+    lacking: int = 0
+    """Those that belong on it and were missing or wrong."""
+    made: int = 0
+    trouble: str = ""
+    """Why it was given no more."""
+
+
+@dataclass(slots=True)
+class Scrubbed:
+    """What a scrub found and did."""
+
+    servers: list[Held]
+    files: int = 0
+    local_files: int = 0
+    blocks: int = 0
+    mended: int = 0
+    short: int = 0
+    """Blocks that are left with some copies, but too few."""
+    lost: list[tuple[int, str]] = field(default_factory=list)
+    """Id and path of the files that cannot be read in full."""
+    left_out: dict[int, str] = field(default_factory=dict)
+
+
+class Scrub:
+    """``quick``: take the servers' word for a block if all that should have it say so."""
+
+    def __init__(self, survey: Survey, *, quick: bool = False, dry_run: bool = False) -> None:
+        self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
+        self._n, self._wanted = survey.holders.quorums.n, placing.copies(survey.holders.quorums)
+        self._done = Scrubbed([Held(server) for server in range(self._n)], left_out=survey.holders.left_out)
+        self._liars: set[int] = set()
+
+    async def run(self) -> Scrubbed:
+        """Raises LocalError when too few servers answer."""
+        inventory, done, seen = self._survey.inventory, self._done, 0
+        await self._survey.find_blocks()
+        done.files, done.local_files, done.blocks = (
+            inventory.count("root"),
+            inventory.count("local"),
+            inventory.blocks(),
+        )
+        for page in inventory.names(NAMES_MAX):
+            names = await self._doubtful(page) if self._quick else page
+            for start in range(0, len(names), READ_TOGETHER):
+                await self._scrub(names[start : start + READ_TOGETHER])
+                self._survey.progress("blocks", seen + start, done.blocks)
+            seen += len(page)
+            self._survey.progress("blocks", seen, done.blocks)
+        hurt = inventory.hurt(FINDINGS_MAX)
+        done.lost = sorted(zip(hurt, await self._survey.paths(hurt), strict=True), key=lambda file: file[1])
+        return done
+
+    async def _doubtful(self, names: Sequence[bytes]) -> list[bytes]:
+        doubtful = []
+        for copies in await self._holders.claims(names):
+            is_there = len(copies.servers) > self._holders.quorums.b
+            if is_there and (self._dry_run or not self._takers(copies)):
+                self._count(copies)
+                self._done.short += self._lacks(copies) > 0
+            else:
+                doubtful.append(copies.name)
+        return doubtful
+
+    async def _scrub(self, names: Sequence[bytes]) -> None:
+        found = await self._holders.read(names)
+        self._note_liars()
+        sound = []
+        for copies in found:
+            if self._is_sound(copies):
+                self._count(copies)
+                sound.append(copies)
+            else:
+                self._survey.inventory.take_lost(copies.name)
+        short = [copies for copies in sound if self._lacks(copies) > 0]
+        if not self._dry_run:
+            await self._mend(sound)
+        self._done.mended += sum(self._lacks(copies) <= 0 for copies in short)
+        self._done.short += sum(self._lacks(copies) > 0 for copies in sound)
+
+    def _note_liars(self) -> None:
+        for finding in self._holders.blocks.findings():
+            if finding.proof:
+                self._liars.add(finding.server)
+                self._done.servers[finding.server].trouble = f"it lies: {finding.text}"
+
+    def _is_sound(self, copies: Copies) -> bool:
+        if copies.sealed is None:
+            return False
+        try:
+            self._survey.seal.open(copies.sealed)
+        except Damaged:
+            return False
+        return True
+
+    def _count(self, copies: Copies) -> None:
+        for server in copies.servers:
+            self._done.servers[server].good += 1
+        for server in placing.preference(copies.name, self._n)[: self._wanted]:
+            self._done.servers[server].lacking += server not in copies.servers
+
+    def _lacks(self, copies: Copies) -> int:
+        return self._wanted - len(copies.servers - self._liars)
+
+    def _takers(self, copies: Copies) -> list[int]:
+        """Who is to get a copy: all whom readers ask first, and as many others as it takes."""
+        order = placing.preference(copies.name, self._n)
+        unfit = copies.servers | self._holders.left_out.keys()
+        able = [server for server in order if server not in unfit and not self._done.servers[server].trouble]
+        return able[: max(self._lacks(copies), len(set(able) & set(order[: self._wanted])))]
+
+    async def _mend(self, blocks: Sequence[Copies]) -> None:
+        """This ends, because a server either takes its share or gets no other."""
+        while True:
+            shares: defaultdict[int, list[Copies]] = defaultdict(list)
+            for copies in blocks:
+                for server in self._takers(copies):
+                    shares[server].append(copies)
+            if not shares:
+                return
+            async with trio.open_nursery() as nursery:
+                for server, share in shares.items():
+                    nursery.start_soon(self._give, self._done.servers[server], share)
+            self._note_liars()
+
+    async def _give(self, held: Held, share: Sequence[Copies]) -> None:
+        blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}
+        try:
+            await self._holders.blocks.put_to(held.server, blocks)
+            served = await self._holders.blocks.get_from(held.server, list(blocks))
+        except OSError as error:
+            held.trouble = error.strerror or str(error)
+            return
+        for copies, sealed in zip(share, served, strict=True):
+            if sealed is None:
+                held.trouble = WITHHOLDS
+            else:
+                copies.servers.add(held.server)
+                held.made += 1
+
+
+def add_to_report(report: Report, done: Scrubbed) -> None:
+    """Say it in the terms of a check."""
+    report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
+    troubles = {held.server: held.trouble for held in done.servers if held.trouble} | done.left_out
+    report.notes += [f"block server {server} was left out: {why}" for server, why in sorted(troubles.items())]
+    for obj, path in done.lost:
+        report.faults.append(Fault(Kind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
+    if done.mended:
+        report.faults.append(Fault(Kind.COPIES, 0, text=f"{done.mended} blocks", path="blocks", fate=Fate.REPAIRED))
+    if done.short:
+        text = f"{done.short} blocks; start the servers that are down, or run: qunfs contents scrub"
+        report.faults.append(Fault(Kind.COPIES, 0, text=text, path="blocks"))

@@ -1,0 +1,122 @@
+"""Finds every block that a file names, or fails.
+
+Files are found by their ids, in the replicas' own lists: a walk by names would miss what is renamed meanwhile.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from qunfs.blocks import tree
+from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.driver.client import QuClient
+from qunfs.fsck.census import Census
+from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
+from qunfs.nfs.calls import Reply, parse_answer, query_call
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.codes import REPLICATED
+from qunfs.objects.ids import ROOT, is_file
+from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call
+from qunfs.upkeep.holders import READ_TOGETHER, Holders
+from qunfs.upkeep.inventory import Inventory
+
+_TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
+
+Progress = Callable[[str, int, int], None]
+"""Of what is counted, how many are done, and of how many.  With a total of 0 the text stands alone."""
+OnFile = Callable[[int, fattr3, bytes], None]
+"""Of a file's id, attributes and root."""
+
+
+@dataclass(slots=True)
+class Survey:
+    """Fills an inventory.  Every method raises LocalError rather than leave something out."""
+
+    core: QuClient
+    holders: Holders
+    seal: Seal
+    inventory: Inventory
+    progress: Progress
+
+    async def find_files(self, on_file: OnFile) -> None:
+        """Tell of each file that is there all the while."""
+        (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
+        if top is None or not top.ok:
+            raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
+        await Census(self.core, self.holders.quorums, self._say).take(self.inventory.note_listed)
+        await self._read_files("listed", on_file)
+
+    async def find_blocks(self) -> None:
+        """Note all roots and what is below them.  A node that is gone or senseless leads nowhere, as for readers."""
+        await self.find_files(self._note)
+        await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
+        done = 0
+        for depth in range(self.inventory.depth(), 0, -1):
+            for names in self.inventory.names(READ_TOGETHER, depth):
+                for copies in await self.holders.read(names):
+                    self._note_node(copies.name, depth, copies.sealed)
+                done += len(names)
+                self._say(f"{done} lists of blocks read")
+
+    async def paths(self, objects: Sequence[int]) -> list[str]:
+        """A path of each file, fit for a terminal."""
+        if objects:
+            await Walk(self.core, self.inventory, self.holders.quorums.n, self._say).from_root()
+        return [self.inventory.path(obj) for obj in objects]
+
+    def _say(self, text: str) -> None:
+        self.progress(text, 0, 0)
+
+    def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
+        if root:
+            self.inventory.take_root(obj, root)
+        elif attributes.store != REPLICATED and attributes.store and attributes.size:
+            self.inventory.take_local(obj)
+
+    def _note_node(self, name: bytes, depth: int, sealed: bytes | memoryview | None) -> None:
+        try:
+            if sealed is None:
+                raise Damaged("a list of blocks is gone")
+            self.inventory.take_blocks(tree.children(self.seal.open(sealed)), depth - 1, name)
+        except Damaged:
+            self.inventory.take_bad_node(name, depth)
+
+    async def _read_files(self, table: str, on_file: OnFile) -> None:
+        n, done, total = self.holders.quorums.n, 0, self.inventory.count(table)
+        for page in self.inventory.ids(table):
+            async with trio.open_nursery() as nursery:
+                for residue in range(n):  # those with one preferred quorum share messages
+                    alike = [obj for obj in page if obj % n == residue and is_file(obj)]
+                    for start in range(0, len(alike), _TOGETHER):
+                        nursery.start_soon(self._read_some, alike[start : start + _TOGETHER], on_file)
+            done += len(page)
+            self.progress("objects read", done, total)
+
+    async def _read_some(self, objects: list[int], on_file: OnFile) -> None:
+        calls = [query_call(SUPERUSER, "attr.contents", obj) for obj in objects]
+        for obj, call, first in zip(objects, calls, await replies(self.core, calls), strict=True):
+            reply = await self._ask_again(obj, call) if first is None else first
+            if reply is None or reply.status is nfsstat3.NFS3ERR_STALE:
+                continue
+            attributes = attributes_in(reply, obj)
+            if attributes is None or not reply.ok:
+                raise _unreadable(obj, reply.status.name)
+            on_file(obj, attributes, reply.result)
+
+    async def _ask_again(self, obj: int, call: Call) -> Reply | None:
+        """None for what is no file although its id says so.  Any client can make such an object."""
+        try:
+            (answer,) = await self.core.query(call)
+        except WrongType:
+            return None
+        except OperationRefused as error:
+            raise _unreadable(obj, str(error)) from error
+        return parse_answer(answer.value)
+
+
+def _unreadable(obj: int, why: str) -> LocalError:
+    return LocalError(f"object {obj:x} cannot be read ({why}), so its blocks are unknown; see: qunfs fsck")

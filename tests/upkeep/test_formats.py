@@ -1,0 +1,45 @@
+"""What has been stored stays readable."""
+
+import pytest
+import trio
+
+from qunfs.driver.registers import open_registers
+from qunfs.dump.lines import Broken, pack_line, parse_line
+from qunfs.upkeep import presence
+from tests.upkeep.house import House
+
+LINE = (
+    b'{"in":"0000000000000001","name":"f","id":"20fdcc0885d7658f","type":"file","cookie":3,"links":1,"mode":"0644",'
+    b'"uid":0,"gid":0,"size":9,"store":"ffffffff-ffff-ffff-ffff-ffffffffffff","root":"00' + b"ab" * 32 + b'",'
+    b'"atime":"1.000000000","mtime":"1.000000000","ctime":"1.000000000"}\n'
+)
+NOTICES = {
+    b"contents/scrubbed": b'{"client": "client-1", "at": 9, "blocks": 7, "short": 1, "lost_files": 0, "quick": false, '
+    b'"suspects": [{"server": 2, "evidence": "wrong-block", "count": 1, "first": 8, "last": 8, "text": "t"}]}',
+    b"mounts/client-1/0": b'{"client": "client-1", "at": 9, "host": "old", "directory": "/c", "pid": 4, "since": 1, '
+    b'"mountpoint": "/m", "version": "0.1", "file_version": 1, "open_files": 2, "waiting": "", "suspects": []}',
+}
+
+
+def test_a_dumped_root() -> None:
+    assert parse_line(LINE).item.target == b"\0" + b"\xab" * 32
+    assert pack_line(parse_line(LINE)) == LINE
+
+
+@pytest.mark.parametrize("change", [(b'"00ab', b'"07ab'), (b'"00ab', b'"00'), (b'"ffff', b'"0fff'), (b":9,", b":0,")])
+def test_a_root_that_no_file_can_have(change: tuple[bytes, bytes]) -> None:
+    with pytest.raises(Broken):
+        parse_line(LINE.replace(*change))
+
+
+def test_notices(shared: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def write() -> None:
+        async with open_registers(shared.cluster) as registers:
+            for name, text in NOTICES.items():
+                await registers.write(name, registers.signatures.sign(b"notice 1\0" + name + b"\0" + text) + text)
+
+    trio.run(write)
+    monkeypatch.setattr(presence, "AGE_MAX_S", float("inf"))
+    text = shared.text("status")
+    assert "7 blocks, 1 with too few copies" in text
+    assert "/m on old (client-1), qunfs 0.1" in text

@@ -1,0 +1,106 @@
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import trio
+
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.fsck.walk import SUPERUSER
+from qunfs.fuse_client.contents import ContentStore, mark, mark_cut, unmark
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import sattr3
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep import pushing
+from qunfs.upkeep.collecting import collect
+from tests.upkeep.house import House, User
+
+DATA = os.urandom(3 * BLOCK_BYTES + 7)
+FAR = 1 << 36
+MTIME = 1_000_000_007
+
+
+async def local(
+    user: User, folder: Path, name: bytes, data: bytes, told: int, at: int = 0, flag: Callable[[int], None] = unmark
+) -> None:
+    """A file as a mount leaves it, of which the replicas were told a size."""
+    obj = await user.create(name)
+    with closing(ContentStore(folder)) as store:
+        fd = store.create(obj)
+        os.pwrite(fd, data, at)
+        flag(fd)
+        os.close(fd)
+        if told:
+            await user.service.setattr(SUPERUSER, obj, sattr3(size=told, mtime=MTIME, wrote=True, store=store.identity))
+
+
+def copies_in(folder: Path) -> list[bytes]:
+    return [path.read_bytes() for path in folder.glob("data/*/*")]
+
+
+def test_files_move_as_a_mount_would_show_them(house: House, tmp_path: Path) -> None:
+    async def before(user: User) -> None:
+        await local(user, tmp_path, b"plain", DATA, len(DATA))
+        await local(user, tmp_path, b"sparse", b"end", FAR + 3, at=FAR)
+        await local(user, tmp_path, b"untold", b"new", 0)
+        await local(user, tmp_path, b"longer", b"appended", 3)
+        await local(user, tmp_path, b"marked", b"ab", 5, flag=mark)
+        await local(user, tmp_path, b"cut", b"keep this", 4, flag=mark_cut)
+        await local(user, tmp_path, b"short", b"rest", 9)
+        await local(user, tmp_path / "other", b"foreign", b"x", 1)
+
+    async def after(user: User) -> None:
+        expected = {b"plain": DATA, b"untold": b"new", b"longer": b"appended", b"marked": b"ab", b"cut": b"keep"}
+        assert {name: await user.read(name) for name in expected} == expected
+        assert await user.read(b"sparse", FAR - 2) == b"\0\0end"
+        assert (await user.attributes(b"plain")).mtime == MTIME
+
+    house.do(before)
+    planned = house.json("contents push", "--contents", tmp_path, "--dry-run", code=4)
+    done = house.json("contents push", "--contents", tmp_path, code=4)
+    assert done == {**planned, "dry_run": False}
+    assert (done["files"], done["elsewhere"], list(done["left"])) == (6, 1, ["/short"])
+    assert copies_in(tmp_path) == [b"rest"]
+    house.do(after)
+
+
+@pytest.mark.parametrize("step", [(pushing.Draft, "store"), (MetadataService, "push"), (ContentStore, "detach")])
+def test_a_push_that_is_broken_off_can_be_repeated(
+    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
+) -> None:
+    def die(*_: object, **__: object) -> None:
+        raise LocalError("broken off")
+
+    house.do(local, tmp_path, b"file", DATA, len(DATA))
+    with monkeypatch.context() as patch:
+        patch.setattr(*step, die)
+        assert "broken off" in house.text("contents push", "--contents", tmp_path, code=1)
+    assert copies_in(tmp_path) == [DATA]
+    house.text("contents push", "--contents", tmp_path)
+    assert (copies_in(tmp_path), house.do(User.read, b"file")) == ([], DATA)
+
+
+def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    hold, anchored = pushing._Anchor.hold, []
+
+    async def hold_and_collect(*arguments: object) -> None:
+        await hold(*arguments)
+        anchored.append((await trio.to_thread.run_sync(house.do, lambda user: collect(user.survey, 0))).files)
+
+    monkeypatch.setattr(pushing, "STEP_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr(pushing, "ANCHOR_AFTER_NS", 0)
+    monkeypatch.setattr(pushing._Anchor, "hold", hold_and_collect)
+    house.do(local, tmp_path, b"file", DATA, len(DATA))
+    house.text("contents push", "--contents", tmp_path)
+    assert anchored == [1, 1, 1]
+    assert (house.do(User.names), house.do(User.read, b"file")) == ([b"file"], DATA)
+
+
+def test_folders_that_are_not_ready_are_refused(shared: House, tmp_path: Path) -> None:
+    assert "is no contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
+    with closing(ContentStore(tmp_path)):
+        assert "is in use" in shared.text("contents push", "--contents", tmp_path, code=1)
+    shutil.copy(Path(__file__).parents[1] / "fuse" / "journal-040ff6c-sealed", tmp_path / "journal")
+    assert "has not sent" in shared.text("contents push", "--contents", tmp_path, code=1)
