@@ -227,6 +227,17 @@ def _relink(tree: Tree) -> tuple[int, int]:
     return _ctime(tree, relink_target[0]), _mostly([2, 3], [0, -1])
 
 
+def _root() -> tuple[bytes, int]:
+    """And when it was stored."""
+    return _mostly([b"", bytes(33), b"\6" * 33], [b"short", b"\7" * 33]), _mostly([START_NS], [-1, (1 << 64) - 1])
+
+
+def _commit(_: Tree) -> tuple[Any, ...]:
+    changes = _sattr()
+    sized = (*changes[:3], _mostly(SIZES, [None]), *changes[4:])
+    return sized, _mostly([None], [1]), rng.choice([None, _root()[0]]), rng.choice(SIZES), *_root()
+
+
 def _attach(tree: Tree) -> tuple[Any, ...]:
     where = rng.choice([obj for obj in tree.ids if is_directory(obj)])
     obj = _there(tree)
@@ -281,6 +292,9 @@ def _tagged(method: str, tree: Tree) -> tuple[bytes, Any]:
 
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.access": lambda _: rng.randrange(-1, 128),
+    "attr.commit": _commit,
+    "attr.contents": _nothing,
+    "attr.push": lambda tree: (_relink(tree)[0], *_root()),
     "attr.getattr": _nothing,
     "attr.getxattr": _xattr,
     "attr.listxattr": _nothing,
@@ -339,6 +353,8 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {ROOT} if name == "begin" else {piece[0] for piece in argument[0]}
     if kind == "fsck":
         return _named_by_check(tree, name, argument)
+    if name == "push":
+        return {relink_target[0]}
     if kind == "attr" or type(argument) is not tuple or name == "readdir":
         return {rng.choice([obj for obj in tree.ids if kind == "attr" or is_directory(obj)])}
     if name == "rename":
