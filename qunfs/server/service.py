@@ -129,6 +129,14 @@ class Service:
         """Have the replica ask the others first what they know of it."""
         self._replica.begin()
 
+    def status(self) -> dict[str, Any]:
+        """What the replica says about itself."""
+        return self._replica.status()
+
+    def add_reader(self, fd: int, callback: Callable[[], None]) -> None:
+        """Call back between two batches when a descriptor is readable."""
+        self._reactor.add_reader(fd, callback)
+
     def close(self) -> None:
         """Let go of all connections and addresses."""
         self._reactor.close()
@@ -450,6 +458,7 @@ class _CarriedOver:
         self.cluster = cluster
         """The last version that it took over: the first one may have keys that were revoked since."""
         self.shunned: dict[Peer, float] = {}
+        self.on_service: Callable[[Service], None] | None = None
         self.on_reload: Callable[[Cluster], None] | None = None
 
 
@@ -461,14 +470,17 @@ def run(
     accept_loss: bool = False,
     replica_factory: ReplicaFactory = Replica,
     on_reload: Callable[[Cluster], None] | None = None,
+    on_service: Callable[[Service], None] | None = None,
 ) -> int:
     """Run a replica until it is told to stop; the exit code (0 after SIGTERM or SIGINT, 1 when it had to stop).
 
     ``replica_factory`` takes what :class:`Replica` takes; ``on_reload`` hears of each cluster.toml that is taken over.
+    ``on_service`` gets the service before it runs, and again whenever the replica starts anew in this process.
     Raises QunfsError when it could not even start.
     """
     carried = _CarriedOver(cluster)
     carried.on_reload = on_reload
+    carried.on_service = on_service
     while True:
         try:
             return _run_once(carried, server, durability, accept_loss, replica_factory)
@@ -498,6 +510,8 @@ def _run_once(
     try:
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned)
         service.on_reload = carried.on_reload
+        if carried.on_service is not None:
+            carried.on_service(service)
         service.begin()
         service.listen()
         garbage_collection.collect_rarely()
