@@ -9,14 +9,15 @@ import json
 import os
 import re
 import shlex
-import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.processes import arguments_of, canonical, followed, names_path, path_in, wait_gone
+from qunfs import whereabouts
+from qunfs.fuse_checks import fusermount, require_fusermount
+from qunfs.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -60,7 +61,7 @@ class MountRecord:
 def write_record(cluster: "Cluster", record: MountRecord) -> None:
     """Publish a mount's record, replacing its earlier one in one step."""
     path = _record_file(cluster, record.pid)
-    path.parent.mkdir(parents=True, exist_ok=True)
+    path.parent.mkdir(exist_ok=True)
     draft = path.with_suffix(".draft")
     draft.write_text(json.dumps(asdict(record)))
     draft.replace(path)
@@ -86,7 +87,7 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
         with contextlib.suppress(OSError, ValueError, TypeError):  # gone meanwhile, or of another release
             record = MountRecord(**json.loads(path.read_text()))
-            if names_path(record.pid, cluster.directory):
+            if works_in(record.pid, cluster):
                 running.append(record)
             else:
                 left.append((path, record))
@@ -96,7 +97,8 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
         if record.mountpoint not in served and filesystem_at(Path(record.mountpoint)) in OURS:
             dead.append(record)
         else:
-            path.unlink(missing_ok=True)
+            with contextlib.suppress(OSError):  # gone meanwhile, or somebody else's
+                path.unlink()
     return running, dead
 
 
@@ -125,7 +127,7 @@ def source_at(mountpoint: Path) -> str | None:
     for row in _rows(MOUNT_TABLE):
         source, where, *_ = row.split(" ")
         if _plain(where) == wanted:
-            found = source
+            found = _plain(source)
     return found
 
 
@@ -201,20 +203,17 @@ def ending(mountpoint: Path) -> str:
 
 def detach(mountpoint: Path, *, lazy: bool = False) -> None:
     """Remove a FUSE file system from the mount table.  Raises LocalError when it is in use (not when ``lazy``)."""
-    command = ["fusermount3", "-u", *(["-z"] if lazy else []), "--", str(canonical(mountpoint))]
-    try:
-        done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
-    except FileNotFoundError as error:
-        raise LocalError("fusermount3 is missing; install the package fuse3") from error
+    done = fusermount("-u", *(["-z"] if lazy else []), "--", str(canonical(mountpoint)))
     if done.returncode == 0 or filesystem_at(mountpoint) is None:
         return
     if "busy" in done.stderr:
         raise LocalError(f"{mountpoint}: in use; leave it (see: fuser -vm {mountpoint}) or give --lazy")
+    require_fusermount()
     raise LocalError(f"{mountpoint}: {done.stderr.strip() or 'fusermount3 failed'}")
 
 
 def _record_file(cluster: "Cluster", pid: int) -> Path:
-    return cluster.run_directory / f"mount-{pid}.json"
+    return whereabouts.now(cluster.run_directory) / f"mount-{pid}.json"
 
 
 def _mount_table() -> Iterator[tuple[str, str]]:

@@ -1,8 +1,8 @@
 """The replicas of a cluster that run on this machine: started on their own, found by pid files, stopped for certain.
 
 A replica writes its number to ``DIR/run/server-I.pid``.  The file outlives a killed process, and the number may by
-then be another program's: a process counts, and is signalled, only when ``/proc/PID/cmdline`` names the cluster's
-directory and the replica.
+then be another program's: a process counts, and is signalled, only when ``/proc/PID/cmdline`` names the replica
+and it works in this very directory.
 """
 
 import contextlib
@@ -17,6 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from qunfs import whereabouts
 from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
 
@@ -82,6 +83,12 @@ def names_path(pid: int, path: Path) -> bool:
     return path_in(pid, arguments_of(pid)[1:], path)
 
 
+def works_in(pid: int, cluster: "Cluster") -> bool:
+    """Whether a process that ``DIR/run`` names is of this directory, which may be a moved one or a copy."""
+    held = whereabouts.holds(pid, cluster.run_directory)
+    return names_path(pid, cluster.directory) if held is None else held
+
+
 def path_in(pid: int, words: Iterable[str], path: Path) -> bool:
     """Whether one of some arguments of a process is ``path``."""
     try:
@@ -116,7 +123,8 @@ def tail_of(log: Path, start: int = 0) -> str:
     """The last line that a log got after byte ``start``; says so when there is none."""
     try:
         with log.open("rb") as file:
-            file.seek(max(start, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+            size = file.seek(0, os.SEEK_END)
+            file.seek(max(start if start <= size else 0, size - LOG_TAIL_BYTES))  # it may have been rotated
             lines = file.read().decode(errors="replace").split("\n")
     except OSError as error:
         return f"no log ({error.strerror})"
@@ -149,10 +157,10 @@ def replica_pid(cluster: "Cluster", server: int) -> int | None:
         pid = int(_pid_file(cluster, server).read_text("ascii"))
     except (OSError, ValueError):
         return None
-    words = arguments_of(pid) if pid > 1 and _runs(pid) else []
+    words = arguments_of(pid) if pid > 0 and _runs(pid) else []
     numbers = [after for word, after in pairwise(words) if word == "--server"]
     joined = [word.removeprefix("--server=") for word in words if word.startswith("--server=")]
-    return pid if str(server) in numbers + joined and names_path(pid, cluster.directory) else None
+    return pid if str(server) in numbers + joined and works_in(pid, cluster) else None
 
 
 @contextlib.contextmanager
@@ -270,13 +278,7 @@ def listens(pid: int, port: int) -> bool:
 
     The tables of all sockets take it milliseconds: they are looked at when the process has one to look for.
     """
-    held = set()
-    try:
-        for name in os.listdir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):
-                held.add(os.readlink(f"/proc/{pid}/fd/{name}"))
-    except OSError:
-        return False
+    held = {target for _, target in whereabouts.open_files(pid)}
     return any(link.startswith("socket:") for link in held) and any(link in held for link in _listening(port))
 
 

@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from qunfs import processes
+from qunfs import processes, whereabouts
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -81,4 +81,4 @@ def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: 
 
 
 def _word_file(cluster: "Cluster", server: int) -> Path:
-    return cluster.run_directory / f"server-{server}.json"
+    return whereabouts.now(cluster.run_directory) / f"server-{server}.json"

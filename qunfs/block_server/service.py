@@ -52,8 +52,9 @@ class BlockService:
         if local is not None:
             with contextlib.suppress(OSError):  # there is TCP as well
                 local.mkdir(mode=0o700, exist_ok=True)
-        self.reactor.listen(mine.host, mine.block_port, local)
-        log.info("block server %d listens on %s:%d", self._server, mine.host, mine.block_port)
+        host = self._cluster.listen_host(self._server)
+        self.reactor.listen(host, mine.block_port, local)
+        log.info("block server %d listens on %s:%d", self._server, host, mine.block_port)
 
     def step(self) -> None:
         """One wake-up."""

@@ -82,7 +82,7 @@ def block_pid(cluster: Cluster, server: int) -> int | None:
         pid = int(pid_file(cluster, server).read_text("ascii"))
     except (OSError, ValueError):
         return None
-    is_it = processes.names_path(pid, cluster.directory) and processes.listens(pid, cluster.servers[server].block_port)
+    is_it = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)
     return pid if is_it else None
 
 

@@ -12,6 +12,8 @@ def down(directory: ClusterDirectory) -> None:
     It stops those of this machine and returns when they are gone.  Each gets SIGTERM and ten seconds to finish,
     then SIGKILL.  Mounts stay; their operations wait for the replicas.
 
+    It finds them after DIR has been moved.  A copy of DIR stops nothing of the original.
+
     \b
     Example:
       qunfs down c

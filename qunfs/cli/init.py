@@ -53,6 +53,7 @@ def init(
     Exit codes: 0 made, 1 not made (DIR is in use, or the numbers make no cluster), 2 wrong usage.
     """
     from qunfs import cluster
+    from qunfs.cli.listening import loopback_warnings, named_like_this_machine
 
     made = cluster.create(
         directory,
@@ -67,6 +68,8 @@ def init(
     say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
     if made.replicates_contents:
         tell_of_contents(made)
+    for warning in loopback_warnings(made, named_like_this_machine(made)):
+        say(warning)
     quoted = shlex.quote(str(directory))
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
     if elsewhere:

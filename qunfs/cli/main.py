@@ -1,26 +1,28 @@
 """The program ``qunfs``: one module per command, each of which imports what it runs only when it runs."""
 
+import contextlib
+import errno
 import logging
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
+from qunfs.cli.streams import accept_any_text, flush_output
+from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.protocol.model.errors import QunfsError
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 
-
-def open_standard_streams() -> None:
-    """Have all three, also when whoever started this has closed some: the next pipe would be taken for them."""
-    for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
-        if getattr(sys, name) is None:
-            null = os.open(os.devnull, os.O_RDWR)
-            if null != number:
-                os.dup2(null, number)
-                os.close(null)
-            os.set_inheritable(number, True)
-            setattr(sys, name, open(number, mode, closefd=False))  # noqa: SIM115 - as long as the process lives
+_REMEDIES = {
+    errno.EACCES: "run this as the owner of the files, or have them given to this user (chown -R)",
+    errno.EPERM: "run this as the owner of the files, or as root",
+    errno.ENOENT: "check the path",
+    errno.ENOSPC: "make room there",
+    errno.EROFS: "choose a place that can be written to",
+    errno.EMFILE: "allow more (ulimit -n)",
+    errno.ENOTCONN: "if a mount has lost its process, end it with: qunfs umount",
+}
 
 
 def run(words: Sequence[str]) -> None:
@@ -49,17 +51,48 @@ def run(words: Sequence[str]) -> None:
     program(words)(words, prog_name="qunfs")
 
 
-def main() -> None:
-    """Run the command line; errors that qunfs raises on purpose become one line, others a traceback."""
+@contextlib.contextmanager
+def plain_errors(program: str, exit_code: int) -> Iterator[None]:
+    """Around a whole program: what qunfs or the system refuses becomes one line, and only a bug a traceback."""
     open_standard_streams()
+    accept_any_text()
     logging.getLogger("qunfs").addHandler(logging.NullHandler())  # only processes that serve have a log
+    logging.getLogger("qunfs.cluster.tables").propagate = False  # so its warnings go to standard error in all of them
     try:
-        run(sys.argv[1:])
-    except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
-        sys.exit(EXIT_FAILED)
+        try:
+            yield
+        finally:
+            flush_output()
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
+    except (QunfsError, OSError, BaseExceptionGroup) as raised:
+        errors = [error for error in _leaves(raised) if not isinstance(error, KeyboardInterrupt)]
+        if not errors:
+            sys.exit(EXIT_INTERRUPTED)
+        if os.environ.get("QUNFS_TRACEBACK") or not all(isinstance(error, QunfsError | OSError) for error in errors):
+            raise
+        if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
+            print(f"{program}: {_in_words(errors[0])}", file=sys.stderr)
+        sys.exit(exit_code)
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
+    return [error]
+
+
+def _in_words(error: BaseException) -> str:
+    if not isinstance(error, OSError) or error.errno is None:
+        return str(error)
+    where = "" if error.filename is None else f"{error.filename}: "
+    return f"{where}{error.strerror}; {_REMEDIES.get(error.errno, 'QUNFS_TRACEBACK=1 shows where')}"
+
+
+def main() -> None:
+    """Run the command line."""
+    with plain_errors("qunfs", EXIT_FAILED):
+        run(sys.argv[1:])
 
 
 if __name__ == "__main__":

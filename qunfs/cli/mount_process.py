@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from qunfs import garbage_collection, mounts
+from qunfs import garbage_collection, mounts, whereabouts
 from qunfs.cli.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.cli.client_process import Announce, await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
 from qunfs.cli.clocks import ask_for_clocks
+from qunfs.cli.mount_options import KERNEL_FLAGS, TIMEO, typed_options
 from qunfs.cli.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
-from qunfs.cli.mount_request import MountRequest, typed_options
+from qunfs.cli.mount_request import MountRequest
 from qunfs.cli.output import log_to_standard_error
 from qunfs.cli.throttle import Throttle
 from qunfs.cli.unsent import REFUSED, source_naming
@@ -38,12 +39,20 @@ def serve(request: MountRequest, report_to: int) -> None:
         serve_here(request, Announcer(None))
         return
     with open(report_to, "w", buffering=1, errors=ANY_PATH) as pipe:
-        serve_here(request, Announcer(pipe))
+        tell = Announcer(pipe)
+
+        def announce(word: str, text: str = "") -> None:
+            if word == READY and os.getpgrp() != os.getpid():
+                os.setsid()  # signals for whoever has mounted are not for the mount
+            tell(word, text)
+
+        serve_here(request, announce)
 
 
 def serve_here(request: MountRequest, announce: Announce) -> None:
     """Serve a mount until it is unmounted, SIGTERM or SIGINT.  Raises LocalError when it could not be mounted."""
     throttle = log_to_standard_error()
+    whereabouts.hold(request.cluster.run_directory)
     try:
         if not trio.run(_serve, request, announce, throttle):
             raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
@@ -57,15 +66,22 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
     log.info("unmounted %s", request.mountpoint)
 
 
-def _fuse_options(given: dict[str, str | None]) -> "MountOptions":
+def _fuse_options(request: MountRequest) -> "MountOptions":
     from qunfs.delegation.holder import Mode
     from qunfs.fuse_client.mount import MountOptions
 
-    typed = typed_options(given)
-    typed.pop("cache_mb", None)
-    believe_cache = typed.pop("nocto", False)
-    mode = Mode.NONE if typed.pop("nodeleg", False) else Mode.ASYNC if typed.pop("async", False) else Mode.WRITE_THROUGH
-    return MountOptions(**typed, delegations=mode, revalidate=not believe_cache)  # type: ignore[arg-type]  # typed_options has checked
+    typed, usual = typed_options(request.options), MountOptions()
+    source = source_naming(request.contents) if "async" in typed else usual.fsname
+    return MountOptions(
+        attr_timeout=typed.get("attr_timeout", usual.attr_timeout),
+        entry_timeout=typed.get("entry_timeout", usual.entry_timeout),
+        allow_other=True if "allow_other" in typed else None,
+        revalidate="nocto" not in typed,
+        fsname=str(request.cluster.directory) if "show_source" in typed else source,
+        delegations=Mode.NONE if "nodeleg" in typed else Mode.ASYNC if "async" in typed else Mode.WRITE_THROUGH,
+        flags=frozenset(typed.keys() & KERNEL_FLAGS),
+        patience=typed.get("timeo", TIMEO) / 10 if "soft" in typed else usual.patience,
+    )
 
 
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
@@ -74,12 +90,11 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     import qunfs.fuse_client.request_loop
     from qunfs.blocks.cache import DISK_BYTES
     from qunfs.cli.block_access import block_access
+    from qunfs.delegation.holder import Mode
     from qunfs.driver.holder import HoldingClient
     from qunfs.objects import REGISTRY
 
-    options = _fuse_options(request.options)
-    if "async" in request.options:
-        options = dataclasses.replace(options, fsname=source_naming(request.contents))
+    options = _fuse_options(request)
     mounted = False
     core = HoldingClient(request.cluster, request.client, REGISTRY)
     gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
@@ -94,7 +109,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         block_access(request.cluster, request.client, cache_bytes) as (blocks, access),
         trio.open_nursery() as nursery,
     ):
-        spreads = "async" not in request.options  # a chain ends where the preferred quorum changes
+        spreads = options.delegations is not Mode.ASYNC  # a chain ends where the preferred quorum changes
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
         nursery.start_soon(_keep_record, request, core, counters, blocks)

@@ -13,12 +13,13 @@ from typing import Final
 
 import trio
 
-from qunfs import garbage_collection, mounts
+from qunfs import garbage_collection, mounts, whereabouts
 from qunfs.blocks.client import BlockClient
 from qunfs.cli.block_access import block_access
 from qunfs.cli.client_process import await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
 from qunfs.cli.clocks import ask_for_clocks
 from qunfs.cli.mount_reports import Announcer
+from qunfs.cli.notifying import tell_ready
 from qunfs.cli.output import log_to_standard_error
 from qunfs.cli.throttle import Throttle
 from qunfs.cluster import Cluster
@@ -67,6 +68,7 @@ def serve(request: NfsRequest) -> None:
     """Until SIGTERM or SIGINT.  Raises LocalError."""
     access = Access(request.exports, load_key(request.cluster.directory))
     throttle = log_to_standard_error()
+    whereabouts.hold(request.cluster.run_directory)
     raise_descriptor_limit()
     try:
         trio.run(_run, request, access, throttle)
@@ -113,6 +115,7 @@ async def _contents(request: NfsRequest) -> ContentStore:
                 ) from error
         if not has_said:
             log.info("standing by until %s is free", request.contents)
+            tell_ready("standing by")
             has_said = True
         await trio.sleep(_STANDBY_LOOK_S)
 
@@ -142,6 +145,7 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
             )
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
+            tell_ready(f"serving {url}")
             await server.serve(listener)
 
 

@@ -21,6 +21,11 @@ DurabilityOption = Annotated[
     typer.Option(help="sync: acknowledged operations survive a power cut; async: they survive killed processes."),
 ]
 
+ListenOption = Annotated[
+    str | None,
+    typer.Option(metavar="ADDRESS", help="Listen here, such as on 0.0.0.0, and not on the host in cluster.toml."),
+]
+
 ClientName = Annotated[
     str | None,
     typer.Option(

@@ -42,12 +42,14 @@ def log_to_standard_error() -> "Throttle":
     """Where the log of a process goes: "up" and "mount" let that be a file.  What keeps it short is returned."""
     import logging
 
+    from qunfs.cli import log_file
     from qunfs.cli.throttle import Throttle
 
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     throttle = Throttle()
     for handler in logging.getLogger().handlers:
         handler.addFilter(throttle)
+        handler.addFilter(log_file.tend)
     return throttle
 
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption
 
 
 def serve(
@@ -15,11 +15,14 @@ def serve(
     accept_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Start although a power cut may have undone the newest operations.")
     ] = False,
+    listen: ListenOption = None,
 ) -> None:
     """Run one replica.
 
     It stays in the foreground until SIGTERM or Ctrl-C.  This is what "up" starts for each replica, and what to run
     on each machine of a cluster on several.  With replicated contents it also runs the block server.
+
+    SIGHUP has it read cluster.toml again; SIGUSR1 has it log what it is doing.
 
     \b
     Example:
@@ -27,6 +30,8 @@ def serve(
 
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage.
     """
+    from qunfs.cli.listening import listen_on
     from qunfs.cli.serve_process import ServeRequest, be_replica
 
+    listen_on(listen)
     sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss)))

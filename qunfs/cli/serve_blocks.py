@@ -6,6 +6,7 @@ import sys
 from qunfs import cluster
 from qunfs.block_server import process, supervisor
 from qunfs.cli.output import log_to_standard_error
+from qunfs.cli.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -14,6 +15,7 @@ def main(directory: str, server: str, durability: str, parent: str) -> int | str
     supervisor.end_with(int(parent))
     for number in (signal.SIGINT, signal.SIGHUP):  # a terminal means the replica
         signal.signal(number, signal.SIG_IGN)
+    dump_on_signal()
     log_to_standard_error()
     try:
         return process.run(cluster.load(directory), int(server), durability == "sync")

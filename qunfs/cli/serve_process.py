@@ -1,15 +1,23 @@
 """The process of one replica."""
 
+import logging
+import os
+import threading
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
+from qunfs.cli import notifying
 from qunfs.cli.output import log_to_standard_error
 
 if TYPE_CHECKING:
     from qunfs.block_server.supervisor import Supervisor
     from qunfs.cluster import Cluster
+
+_LOOK_S: Final = 0.1
+_BLOCKS_AWAITED_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,9 +69,26 @@ class _Blocks:
             self._supervisor.stop()
 
 
+def _tell_when_ready(cluster: "Cluster", server: int) -> None:
+    """Ready means listening.  To wait for a quorum would be to wait for servers that may be started after this one."""
+    from qunfs import processes
+    from qunfs.block_server.supervisor import block_pid
+
+    while not processes.listens(os.getpid(), cluster.servers[server].port):
+        time.sleep(_LOOK_S)
+    end = time.monotonic() + _BLOCKS_AWAITED_S
+    while cluster.replicates_contents and block_pid(cluster, server) is None:
+        if time.monotonic() > end:  # names are served all the same
+            notifying.tell_ready(f"server {server} listens, but its block server does not: see the log")
+            time.sleep(_BLOCKS_AWAITED_S)
+        time.sleep(_LOOK_S)
+    notifying.tell_ready(f"server {server} listens")
+
+
 def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
-    from qunfs import cluster, processes
+    from qunfs import cluster, processes, whereabouts
+    from qunfs.cli.listening import loopback_warnings
 
     loaded = cluster.load(request.directory)
     loaded.data_directory(request.server)  # refuses a number that the cluster does not have
@@ -71,6 +96,11 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import service
 
         throttle = log_to_standard_error()
+        whereabouts.hold(loaded.run_directory)
+        for warning in loopback_warnings(loaded, [request.server]):
+            logging.getLogger("qunfs.server").warning("%s", warning)
+        if notifying.is_awaited():
+            threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
         blocks = _Blocks(request)
         try:
             blocks.follow(loaded)

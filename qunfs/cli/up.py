@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption
 from qunfs.cli.output import Status, counted, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -21,6 +21,7 @@ def up(
     accept_loss: Annotated[
         bool, typer.Option("--accept-loss", help="Start replicas whose newest operations a power cut may have undone.")
     ] = False,
+    listen: ListenOption = None,
 ) -> None:
     """Start a cluster's replicas.
 
@@ -39,14 +40,16 @@ def up(
     machine, 2 wrong usage.
     """
     from qunfs import cluster, processes
+    from qunfs.cli.listening import listen_on, loopback_warnings
 
+    listen_on(listen)
     loaded = cluster.load(directory)
     running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
     here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
     if not here:
         raise LocalError(
             f"{loaded.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
-            "up on the machines that have them"
+            "up on the machines that have them; if the keys are here and the address is not, give --listen"
         )
     missing = [server for server in here if server not in running]
     started: list[int] = []
@@ -62,8 +65,12 @@ def up(
         lost = start(loaded, missing, arguments, on_listening)
     finally:
         status.clear()
-    listen = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
-    say(listen + (f", {len(running)} of them did before" if running else ""))
+    listening = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
+    say(listening + (f", {len(running)} of them did before" if running else ""))
+    for warning in loopback_warnings(loaded, missing):
+        say(warning)
+    if listen is not None and running:
+        say("--listen does not change replicas that run: stop them first")
     for server in lost:
         say(
             f"server {server} has no data any more and learns it from the others; do not stop another one before: "

@@ -23,6 +23,9 @@ CLIENTS_MAX: Final = 4096
 TCP_ONLY: Final = "QUNFS_TCP"
 """The environment variable that turns Unix sockets off in one process: measurements compare."""
 
+LISTEN: Final = "QUNFS_LISTEN"
+"""The environment variable behind --listen.  It is a matter of one machine, and block servers inherit it."""
+
 ID_MAX: Final = 2**32 - 2
 """The largest uid or gid; 2^32-1 means "no change" to chown(2)."""
 
@@ -163,13 +166,17 @@ class Cluster:
         """File contents of a client's mounts, unless the mount says otherwise."""
         return self.client_directory(name) / "contents"
 
+    def listen_host(self, server: int) -> str:
+        """Where a server listens when this process runs it: behind NAT that is not where others call it."""
+        return os.environ.get(LISTEN) or self.servers[server].host
+
     def is_here(self, server: int) -> bool:
         """Whether a server is this machine's: its directory is here, or would have to be, for it listens on loopback.
 
         A cluster on several machines has each server's private files on one of them, and on that where they were made.
         """
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
-        return is_loopback(host) or (has_files and _can_be_ours(host))
+        return is_loopback(host) or (has_files and _can_be_ours(self.listen_host(server)))
 
     def client(self, name: str | None = None) -> Client:
         """The client of that name; for None the first one that this machine has the directory of.

@@ -418,5 +418,5 @@ def _listen_advice(error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
         return "the address is in use; stop what listens there (ss -ltnp shows it) or change the server's port"
     if error.errno == errno.EADDRNOTAVAIL:
-        return "not an address of this host; run this server where it lives or change its address in cluster.toml"
+        return "not an address of this host; run this server where it lives, correct cluster.toml, or give --listen"
     return f"{error.strerror}; correct the server's address in cluster.toml"

@@ -146,9 +146,9 @@ class Service:
         self._stopping.listen()
         self._stopping.listen_for_hangups()
         finish_requests_first()
-        mine = self._cluster.servers[self._server]
-        self._reactor.listen(mine.host, mine.port, self._cluster.local_directory(self._server))
-        log.info("server %d listens on %s:%d, durability %s", self._server, mine.host, mine.port, self._durability)
+        host, port = self._cluster.listen_host(self._server), self._cluster.servers[self._server].port
+        self._reactor.listen(host, port, self._cluster.local_directory(self._server))
+        log.info("server %d listens on %s:%d, durability %s", self._server, host, port, self._durability)
         self._give_word()
 
     def run(self) -> None:

@@ -34,7 +34,8 @@ class ReplicaStore(VersionStore):
 
     def __init__(self, directory: Path, rows: DiskRows, lock: int, genesis: Genesis) -> None:
         super().__init__(rows, genesis)
-        self._directory = directory
+        self.directory = directory
+        """Where it was when it was opened."""
         self._disk = rows
         self._lock = lock
         self._room = Room.ENOUGH
@@ -75,7 +76,7 @@ class ReplicaStore(VersionStore):
                 self._disk.sync()
             self._disk.close()
             if clean:
-                _remove_mark(self._directory)
+                _remove_mark(Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent)  # it may have been moved
         finally:
             self._disk.close()
             os.close(self._lock)

@@ -1,0 +1,45 @@
+"""Where a server listens, if not at the address that others call, and when that address will not do."""
+
+import ipaddress
+import os
+import socket
+from collections.abc import Iterable, Iterator
+
+from qunfs.cluster.model import LISTEN, Cluster, is_loopback
+
+
+def listen_on(address: str | None) -> None:
+    """For this process and those that it starts.  Raises typer's error for wrong usage."""
+    import typer
+
+    if address is None:
+        return
+    try:
+        os.environ[LISTEN] = str(ipaddress.ip_address(address.strip().removeprefix("[").removesuffix("]")))
+    except ValueError:
+        why = f"{address!r}: give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
+        raise typer.BadParameter(why, param_hint="--listen") from None
+
+
+def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]:
+    """For each whose name means loopback here, as a machine's own does in Debian's /etc/hosts."""
+    for server in servers:
+        host = cluster.listen_host(server)
+        if not is_loopback(host) and is_loopback(address := _address_of(host)):
+            yield (
+                f"server {server}: {host} is {address} on this machine, where no other machine can reach it; "
+                "correct /etc/hosts, or start it with --listen 0.0.0.0"
+            )
+
+
+def named_like_this_machine(cluster: Cluster) -> list[int]:
+    """Those servers; the names of others need not exist yet, and looking them up may take long."""
+    own = socket.gethostname().partition(".")[0].lower()
+    return [server.index for server in cluster.servers if server.host.partition(".")[0].lower() == own]
+
+
+def _address_of(host: str) -> str:
+    try:
+        return str(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0][4][0])
+    except (OSError, UnicodeError):  # whoever tries to listen there says so
+        return ""

@@ -1,0 +1,29 @@
+"""Tells systemd that a service of Type=notify is ready (sd_notify(3))."""
+
+import logging
+import os
+import socket
+from typing import Final
+
+_VARIABLE: Final = "NOTIFY_SOCKET"
+_PATIENCE_S: Final = 5.0
+
+log = logging.getLogger(__name__)
+
+
+def is_awaited() -> bool:
+    """Whether a service manager has started this process and wants to be told."""
+    return bool(os.environ.get(_VARIABLE))
+
+
+def tell_ready(status: str) -> None:
+    """``status`` is one line for "systemctl status"; a later call replaces it."""
+    if not is_awaited():
+        return
+    address = os.environ[_VARIABLE]
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.settimeout(_PATIENCE_S)
+            manager.sendto(f"READY=1\nSTATUS={status}".encode(), "\0" + address[1:] if address[0] == "@" else address)
+    except OSError as error:
+        log.warning("cannot tell the service manager at %s that this is ready: %s", address, error)
