@@ -14,6 +14,7 @@ from qunfs.bench.measuring.document import Figures
 from qunfs.bench.measuring.runs import ATTEMPTS, Servers, Timing
 from qunfs.bench.replicas import observed
 from qunfs.bench.system import System, mount, temporary_replicas
+from qunfs.fuse_checks import require_fuse
 
 CONTENTION_FAULTS: Final = 1
 """Where the paper has its Table 2."""
@@ -89,6 +90,8 @@ class Comparison:
 
     def level(self, b: int) -> None:
         """Everything at one level of faults."""
+        if self.plan.through_fuse is not None:
+            require_fuse()
         on_step = self._stepper(b)
         with (
             temporary_replicas(b, self.durability, self.place, on_step, clients=16) as system,

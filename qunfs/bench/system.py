@@ -21,6 +21,7 @@ from typing import Final, NoReturn
 
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
+from qunfs.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
@@ -111,6 +112,7 @@ def temporary_system(
     when it cannot be set up.  To be used inside :func:`interruptible`: however the block ends, the system is taken
     down and its directory removed.
     """
+    require_fuse()
     with temporary_replicas(b, durability, where, on_step, contents=contents) as system:
         on_step("mounting")
         mount(system, mount_options)

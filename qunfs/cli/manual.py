@@ -4,7 +4,8 @@ import textwrap
 from typing import Final
 
 import qunfs
-from qunfs.cli.outline import Command
+from qunfs.cli import mount_helper
+from qunfs.cli.outline import Command, outline
 
 _SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
 """Paragraphs of a command's help that begin so get a section of their own."""
@@ -16,11 +17,13 @@ _ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\
 
 def files(top: Command) -> dict[str, str]:
     """The pages, by their places below a ``share`` folder."""
-    return {f"man/man1/{_title(command.path)}.1": _page(command) for command in top.walk()}
+    pages = {f"man/man1/{_title(each.path)}.1": _page(each, 1, each.path.rpartition(" ")[0]) for each in top.walk()}
+    helper = _page(outline(mount_helper.app, mount_helper.NAME), 8, "qunfs mount")
+    return pages | {"man/man8/mount.qunfs.8": helper, "man/man8/mount.fuse.qunfs.8": helper}
 
 
-def _page(command: Command) -> str:
-    title, parent = _title(command.path), command.path.rpartition(" ")[0]
+def _page(command: Command, number: int, parent: str) -> str:
+    title = _title(command.path)
     sections = {
         "NAME": [_escaped(f"{title} - {command.summary}")],
         "SYNOPSIS": [f"{_bold(command.path)} {_escaped(command.usage)}"],
@@ -35,7 +38,7 @@ def _page(command: Command) -> str:
     for paragraph in command.text.split("\n\n"):
         section, text = _paragraph(paragraph)
         sections[section] += [".PP", text] if sections[section] else [text]
-    lines = [f'.TH {title.upper()} 1 "" "qunfs {qunfs.__version__}" "qunfs manual"', ".nh", ".ad l"]
+    lines = [f'.TH {title.upper()} {number} "" "qunfs {qunfs.__version__}" "qunfs manual"', ".nh", ".ad l"]
     for heading, parts in sections.items():
         lines += [f".SH {heading}", *parts] if parts else []
     return "\n".join(lines) + "\n"

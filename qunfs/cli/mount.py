@@ -5,16 +5,19 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from qunfs.cli.mount_reports import ANY_PATH, await_word
 from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cli.mount_request import MountRequest
+
+WAIT_SECONDS: Final = 30.0
 
 
 def mount(
@@ -30,7 +33,9 @@ def mount(
         list[str] | None,
         typer.Option("-o", metavar="OPTS", help="Mount options with commas between them, for example attr_timeout=0."),
     ] = None,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    wait: Annotated[
+        float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")
+    ] = WAIT_SECONDS,
     report_to: Annotated[int, typer.Option(hidden=True)] = -1,
 ) -> None:
     """Mount a cluster's file system.
@@ -44,6 +49,10 @@ def mount(
     default when root mounts), async (faster: changes reach the replicas some 30 ms late, or at fsync; a crash of this
     machine loses them), nodeleg (hold no delegations, so that no other client ever waits for this one),
     cache_mb=N (disk space for cached blocks of replicated contents; 1024).
+
+    As elsewhere: ro, noexec, noatime, sync, soft (a request that has waited too long fails with EIO), timeo=N (how long
+    that is, in tenths of a second; 600), nonempty (no warning that the mount point has files in it), show_source (the
+    mount table names DIR).  For /etc/fstab see mount.qunfs(8).
 
     \b
     Example:
@@ -59,28 +68,34 @@ def mount(
     except LocalError as error:
         raise typer.BadParameter(str(error)) from error
     request = prepare(directory, mountpoint, client, contents, options or [], wait)
+    if request.hides_files():
+        say(f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (meant so: -o nonempty)")
     if foreground:
         from qunfs.cli.mount_process import serve
 
         serve(request, report_to)
     else:
-        _start(request)
+        start(request)
 
 
-def _start(request: "MountRequest") -> None:
-    """Start the process that serves the mount and wait for its word.  Raises LocalError with the reason and the log."""
+def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
+    """Start the process that serves the mount and wait for its word.  Raises LocalError with the reason and the log.
+
+    ``keeps_group``: it stays in our process group until the mount works.  While an automounter waits for a mount,
+    the kernel lets only the automounter's group touch the mount point.
+    """
     read_end, write_end = os.pipe()
     request.log.parent.mkdir(parents=True, exist_ok=True)
     command = [sys.executable, "-m", "qunfs.cli.main", *request.arguments(), "--report-to", str(write_end)]
     with request.log.open("ab") as log, open(read_end, errors=ANY_PATH) as reports:
-        start = log.tell()
+        logged = log.tell()
         child = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
             pass_fds=[write_end],
-            start_new_session=True,
+            start_new_session=not keeps_group,
             cwd="/",
         )
         os.close(write_end)
@@ -97,5 +112,5 @@ def _start(request: "MountRequest") -> None:
     if not reason:
         from qunfs.processes import tail_of
 
-        reason = tail_of(request.log, start).removeprefix("qunfs: ")
+        reason = tail_of(request.log, logged).removeprefix("qunfs: ")
     raise LocalError(f"{request.mountpoint}: not mounted: {reason} (log: {request.log})")

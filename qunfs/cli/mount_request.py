@@ -1,20 +1,22 @@
 """What a mount is asked for: checked before anything starts, and written for the process that serves it."""
 
-import math
 import os
 import re
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from qunfs import cluster, mounts, processes
+from qunfs.cli.mount_options import OPTION_TYPES as OPTION_TYPES
+from qunfs.cli.mount_options import TIMEOUT_SECONDS_MAX as TIMEOUT_SECONDS_MAX
+from qunfs.cli.mount_options import as_words
+from qunfs.cli.mount_options import parse_options as parse_options
+from qunfs.cli.mount_options import typed_options as typed_options
 from qunfs.cluster import Cluster
+from qunfs.fuse_checks import require_device
 from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
-
-TIMEOUT_SECONDS_MAX: Final = 86400.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +36,19 @@ class MountRequest:
         slug = re.sub(r"[^A-Za-z0-9]+", "-", str(self.mountpoint)).strip("-")[-100:]
         return processes.log_directory(self.cluster) / f"mount-{slug}.log"
 
+    def hides_files(self) -> bool:
+        """Whether the mount point has files in it, and nobody has said that it may."""
+        if "nonempty" in self.options or mounts.filesystem_at(self.mountpoint) == "autofs":  # a look would set it off
+            return False
+        try:
+            with os.scandir(self.mountpoint) as entries:
+                return any(entries)
+        except OSError:
+            return False
+
     def arguments(self) -> list[str]:
         """The command line that serves this mount in the foreground, independent of the current directory."""
-        pairs = [name if value is None else f"{name}={value}" for name, value in self.options.items()]
+        pairs = as_words(self.options)
         return [
             "mount",
             str(self.cluster.directory),
@@ -67,10 +79,7 @@ def prepare(
     _require_directory(mountpoint)
     if processes.followed(loaded.directory).is_relative_to(mountpoint):
         raise LocalError(f"{mountpoint}: the cluster's directory would be covered by the mount; choose another place")
-    if not os.path.exists("/dev/fuse"):
-        raise LocalError("/dev/fuse: not there; load it (modprobe fuse), in a container allow it (--device /dev/fuse)")
-    if not os.access("/dev/fuse", os.R_OK | os.W_OK):
-        raise LocalError("/dev/fuse: this user may not use it; allow it (chmod 666 /dev/fuse), or mount as root")
+    require_device()
     where = loaded.contents_directory(name) if contents is None else absolute(contents)
     given = parse_options(options)
     typed_options(given)
@@ -86,56 +95,6 @@ def _require_directory(mountpoint: Path) -> None:
         raise LocalError(f"{mountpoint}: {error.strerror}; choose another place") from error
     if not stat.S_ISDIR(status.st_mode):
         raise LocalError(f"{mountpoint}: not a directory; choose another place or make one with: mkdir -p PATH")
-
-
-def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
-    """``-o a=1,b -o c`` by name; a later value replaces an earlier one."""
-    given: dict[str, str | None] = {}
-    for text in texts:
-        for part in filter(None, (part.strip() for part in text.split(","))):
-            name, equals, value = part.partition("=")
-            given[name] = value if equals else None
-    return given
-
-
-OPTION_TYPES: Final = {
-    "attr_timeout": float,
-    "entry_timeout": float,
-    "allow_other": bool,
-    "nocto": bool,
-    "async": bool,
-    "nodeleg": bool,
-    "cache_mb": int,
-}
-
-
-def typed_options(given: dict[str, str | None]) -> dict[str, float | bool]:
-    """The values of -o options.  Raises LocalError for an unknown name or a bad value."""
-    typed: dict[str, float | bool] = {}
-    for name, value in given.items():
-        kind = OPTION_TYPES.get(name)
-        if kind is None:
-            raise LocalError(f"-o {name}: unknown; the options are {', '.join(OPTION_TYPES)}")
-        if kind is bool:
-            if value is not None:
-                raise LocalError(f"-o {name}: takes no value")
-            typed[name] = True
-            continue
-        if kind is int:
-            if not re.fullmatch(r"[0-9]{1,7}", value or ""):
-                raise LocalError(f"-o {name}={value}: give a whole number below ten million")
-            typed[name] = int(value or "")
-            continue
-        try:
-            seconds = float(value or "")
-        except ValueError:
-            seconds = math.nan
-        if not 0 <= seconds <= TIMEOUT_SECONDS_MAX:
-            raise LocalError(f"-o {name}={value}: give seconds from 0 to {TIMEOUT_SECONDS_MAX:.0f}")
-        typed[name] = seconds
-    if "async" in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
-        raise LocalError("-o async: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
-    return typed
 
 
 def read_back(words: Sequence[str]) -> tuple[MountRequest, int] | None:

@@ -57,9 +57,9 @@ class Command:
             yield from command.walk()
 
 
-def outline(app: typer.Typer | None = None) -> Command:
+def outline(app: typer.Typer | None = None, name: str = "qunfs") -> Command:
     """All of ``qunfs`` that is not hidden."""
-    return _command(typer.main.get_command(app or program([])), ["qunfs"], None)
+    return _command(typer.main.get_command(app or program([])), [name], None)
 
 
 def _command(command: Any, words: list[str], parent: Any) -> Command:

@@ -28,9 +28,22 @@ def source_naming(contents: Path) -> str:
 def folder_named_at(mountpoint: Path) -> Path | None:
     """The contents folder that the mount table has for a mount point."""
     source = mounts.source_at(followed(mountpoint))
+    if source is not None and os.path.isabs(source):
+        return _folder_on_record(Path(source), followed(mountpoint))
     if source is None or not source.startswith(_SOURCE):
         return None
     return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
+
+
+def _folder_on_record(directory: Path, mountpoint: Path) -> Path | None:
+    """The same where the table names the cluster's directory."""
+    from qunfs import cluster
+
+    try:
+        running, killed = mounts.running_and_abandoned(cluster.load(directory))
+    except LocalError:  # no reason not to unmount
+        return None
+    return next((Path(record.contents) for record in running + killed if record.mountpoint == str(mountpoint)), None)
 
 
 def left_in(folder: Path) -> str | None:

@@ -32,6 +32,7 @@ from qunfs.cluster.model import (
     keys_directory,
     read_key,
 )
+from qunfs.cluster.saved_text import decoded
 from qunfs.net.tls import Peer
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError
@@ -200,7 +201,7 @@ def _commit(cluster: Cluster, **changes: Any) -> Cluster:
     path = cluster.directory / FILE_NAME
     changed = replace(cluster, version=cluster.version + 1, **changes)
     mode = path.stat().st_mode & 0o777
-    keys.replace(path.with_name(f"{FILE_NAME}.old"), path.read_text("utf-8"), mode)
+    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(path.read_bytes()), mode)
     keys.replace(path, text_of(changed), mode)
     sync_directory(cluster.directory)
     return load(cluster.directory)

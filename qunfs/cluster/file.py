@@ -1,13 +1,11 @@
 """cluster.toml: the text of a cluster, and reading it with complaints that say what to do."""
 
+import contextlib
 import os
 import re
 import ssl
-import tomllib
-from collections.abc import Sequence
-from functools import lru_cache
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final, cast
 
 from qunfs.cluster.model import (
     CLIENTS_MAX,
@@ -22,11 +20,14 @@ from qunfs.cluster.model import (
     Squash,
     Stamp,
 )
+from qunfs.cluster.saved_text import parsed
+from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
+from qunfs.cluster.tables import REMEDY, Table
 from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.quorum import QuorumSystem, threshold
-from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums, recursive_threshold
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
 FORMAT: Final = 1
 """The version of cluster.toml's layout."""
@@ -36,111 +37,10 @@ CONTENTS: Final = ("local", "replicated")
 BYTES_MAX: Final = 2**63 - 1
 VERSION_MAX: Final = 2**53
 """Of the content, which grows with each change; no program that reads JSON rounds this."""
-LEVELS_MAX: Final = 3
-_FAULTS_MAX: Final = 64
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 NAME_RULE: Final = "1 to 64 letters, digits, '.', '_' or '-', a letter or digit first"
 HOST: Final = re.compile(r"[A-Za-z0-9._:%-]{1,253}")
-_PEM: Final = re.compile(r"[\x20-\x7e\n]{1,16384}")
-
-
-@lru_cache(CLIENTS_MAX)
-def _certificate(pem: str) -> bytes:
-    """A PEM certificate as DER.  To look at one takes a millisecond, and a process that runs reads the file again.
-
-    Raises ValueError or SSLError when it is none.
-    """
-    der = ssl.PEM_cert_to_DER_cert(pem)
-    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=der)
-    return der
-
-
-class _Table:
-    """One table of cluster.toml, read field by field; every complaint names the file and the field."""
-
-    def __init__(self, path: Path, where: str, fields: Any) -> None:
-        self.path, self.where = path, where
-        if not isinstance(fields, dict):
-            raise LocalError(f"{path}: {where or 'the file'} must be a table")
-        self._fields = cast("dict[str, Any]", fields)
-
-    def error(self, field: str, must: str) -> LocalError:
-        """A complaint about a field, to be raised."""
-        name = f"{self.where}.{field}" if self.where else field
-        return LocalError(f"{self.path}: {name} must be {must}; correct it or restore the file")
-
-    def integer(self, field: str, low: int, high: int) -> int:
-        value = self._fields.get(field)
-        if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-            raise self.error(field, f"a whole number from {low} to {high}")
-        return value
-
-    def text(self, field: str, pattern: re.Pattern[str], must: str) -> str:
-        value = self._fields.get(field)
-        if not isinstance(value, str) or not pattern.fullmatch(value):
-            raise self.error(field, must)
-        return value
-
-    def quorums(self, n: int) -> QuorumSystem:
-        """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""
-        if "levels" not in self._fields:
-            return threshold(self.integer("b", 0, _FAULTS_MAX), self.integer("t", 0, _FAULTS_MAX), n)
-        for field in ("b", "t"):
-            if field in self._fields:
-                raise self.error(field, "left out: levels say what is tolerated")
-        value = self._fields["levels"]
-        levels: list[tuple[int, int]] = []
-        for level in value if isinstance(value, list) else ():
-            match level:
-                case [int(b), int(t)] if 0 <= b <= t <= _FAULTS_MAX and bool not in (type(b), type(t)):
-                    levels.append((b, t))
-        if not isinstance(value, list) or not 1 <= len(value) == len(levels) <= LEVELS_MAX:
-            raise self.error("levels", f"1 to {LEVELS_MAX} pairs [b, t] with 0 <= b <= t <= {_FAULTS_MAX}")
-        return recursive_threshold(levels, n)
-
-    def choice(self, field: str, choices: Sequence[str]) -> str:
-        value = self._fields.get(field)
-        if value not in choices:
-            raise self.error(field, "one of " + ", ".join(f'"{choice}"' for choice in choices))
-        return cast(str, value)
-
-    def hexadecimal(self, field: str, length: int) -> bytes:
-        return bytes.fromhex(self.text(field, re.compile(f"[0-9a-f]{{{2 * length}}}"), f"{2 * length} hex digits"))
-
-    def certificate(self, field: str) -> bytes:
-        """A PEM certificate as DER."""
-        pem = self.text(field, _PEM, "a PEM certificate")
-        try:
-            return _certificate(pem)
-        except (ValueError, ssl.SSLError) as error:
-            raise self.error(field, "a PEM certificate") from error
-
-    def id_range(self, field: str) -> tuple[int, int]:
-        value = self._fields.get(field)
-        match value:
-            case [int(low), int(high)] if 0 <= low <= high <= ID_MAX:
-                return low, high
-        raise self.error(field, f"[lowest, highest] with 0 <= lowest <= highest <= {ID_MAX}")
-
-    def has(self, field: str) -> bool:
-        return field in self._fields
-
-    def boolean(self, field: str, default: bool) -> bool:
-        """True or false; the default when it is left out."""
-        value = self._fields.get(field, default)
-        if not isinstance(value, bool):
-            raise self.error(field, "true or false")
-        return value
-
-    def table(self, field: str) -> "_Table":
-        return _Table(self.path, f"{self.where}.{field}" if self.where else field, self._fields.get(field))
-
-    def tables(self, field: str, count_max: int) -> "list[_Table]":
-        value = self._fields.get(field)
-        if not isinstance(value, list) or not 1 <= len(value) <= count_max:
-            raise self.error(field, f"given from 1 to {count_max} times as [[{field}]]")
-        return [_Table(self.path, f"{field}[{i}]", entry) for i, entry in enumerate(value)]
 
 
 def stamp_of(status: os.stat_result) -> Stamp:
@@ -155,21 +55,31 @@ def load(directory: Path | str) -> Cluster:
     try:
         with path.open("rb") as file:
             stamp = stamp_of(os.fstat(file.fileno()))
-            top = _Table(path, "", tomllib.loads(file.read().decode("utf-8")))
+            fields = parsed(file.read())
+    except PermissionError as error:
+        raise LocalError(
+            f"{path}: {error.strerror}; run this as its owner, or ask for a bundle (qunfs bundle)"
+        ) from error
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; name a cluster directory or make one with: qunfs init") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
-        raise LocalError(f"{path}: not TOML ({error}); correct it or restore the file") from error
+    except (ValueError, RecursionError) as error:
+        raise LocalError(f"{path}: not TOML ({error}); {REMEDY}") from error
+    try:
+        return _cluster_of(Table(path, "", fields), stamp)
+    except LocalError:
+        with contextlib.suppress(LocalError):  # a note such as Version = "spring" has always been allowed
+            return _cluster_of(Table(path, "", fields, exact=True), stamp)
+        raise
+
+
+def _cluster_of(top: Table, stamp: Stamp) -> Cluster:
     replicated = _is_replicated(top)
     _refuse_misplaced(top)
     servers = _load_servers(top, replicated)
-    try:
-        quorums = top.quorums(len(servers))
-    except LocalError as error:
-        raise LocalError(f"{path}: {error}") from error
+    quorums = top.quorums(len(servers))
     root = top.table("genesis")
     cluster = Cluster(
-        directory=directory,
+        directory=top.path.parent,
         identity=top.hexadecimal("identity", 16),
         quorums=quorums,
         servers=servers,
@@ -189,11 +99,13 @@ def load(directory: Path | str) -> Cluster:
     try:
         _ = cluster.peers
     except LocalError as error:
-        raise LocalError(f"{path}: {error}") from error
+        raise LocalError(f"{top.path}: {error}; {REMEDY}") from error
+    for table in (top, *_tables_below(top)):
+        table.warn_of_unknown()
     return cluster
 
 
-def _is_replicated(top: _Table) -> bool:
+def _is_replicated(top: Table) -> bool:
     """Whether contents are.  Raises LocalError when the format does not fit that."""
     replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
     if replicated and not top.has("key_fingerprint"):
@@ -203,19 +115,19 @@ def _is_replicated(top: _Table) -> bool:
     return replicated
 
 
-def _refuse_misplaced(top: _Table) -> None:
+def _tables_below(top: Table) -> list[Table]:
+    return [top.table("genesis"), *top.tables("server", DEFAULT_LIMITS.servers_max), *top.tables("client", CLIENTS_MAX)]
+
+
+def _refuse_misplaced(top: Table) -> None:
     """A line of the top that TOML takes for part of a table would have no effect."""
-    for table in (
-        top.table("genesis"),
-        *top.tables("server", DEFAULT_LIMITS.servers_max),
-        *top.tables("client", CLIENTS_MAX),
-    ):
+    for table in _tables_below(top):
         for name in ("local_sockets", "version", "contents", "reserve_bytes"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
 
 
-def _load_servers(top: _Table, replicated: bool) -> tuple[Server, ...]:
+def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
     servers: list[Server] = []
     for index, table in enumerate(top.tables("server", DEFAULT_LIMITS.servers_max)):
         server = Server(
@@ -234,7 +146,7 @@ def _load_servers(top: _Table, replicated: bool) -> tuple[Server, ...]:
     return tuple(servers)
 
 
-def _load_clients(top: _Table) -> tuple[Client, ...]:
+def _load_clients(top: Table) -> tuple[Client, ...]:
     clients: list[Client] = []
     for table in top.tables("client", CLIENTS_MAX):
         client = Client(

@@ -1,8 +1,20 @@
 """A lock that costs nothing while nobody waits for it: trio's own goes round its loop whenever it is taken."""
 
 from types import TracebackType
+from typing import Final
 
 import trio
+
+from qunfs.protocol.model.errors import OperationGivenUp
+
+_waits: Final[dict[trio.lowlevel.Task, trio.CancelScope]] = {}
+
+
+def give_up(task: trio.lowlevel.Task) -> bool:
+    """Have a task that waits for a lock get OperationGivenUp instead; whether it does wait."""
+    if task in _waits:
+        _waits[task].cancel()
+    return task in _waits
 
 
 class CheapLock:
@@ -20,7 +32,15 @@ class CheapLock:
             return
         if self._waiting is None:
             self._waiting = trio.lowlevel.ParkingLot()
-        await self._waiting.park()
+        task = trio.lowlevel.current_task()
+        wait = _waits[task] = trio.CancelScope()
+        try:
+            with wait:
+                await self._waiting.park()
+        finally:
+            del _waits[task]
+        if wait.cancelled_caught:
+            raise OperationGivenUp
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None

@@ -1,11 +1,13 @@
-"""Programs that are killed while they wait for replicas: their requests end with EINTR, so that they can go.
+"""Requests that stop waiting: with EINTR when their program is killed, on a soft mount with EIO when time is up.
 
 The kernel says which requests are interrupted, but libfuse keeps that to itself as pyfuse3 uses it.  So whoever has
 been waiting for a while is looked at in /proc.  As with NFS, only what ends a program counts: programs do not expect
 that other signals interrupt calls on files.
 """
 
+import errno
 import logging
+import math
 import os
 import signal
 from collections.abc import Callable
@@ -15,10 +17,16 @@ from typing import Final
 
 import trio
 
+from qunfs.fuse_client import cheap_lock
+from qunfs.protocol.model.errors import OperationGivenUp
+
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.5
 """How often to look at those that wait; only who still waits at a second look is looked at in /proc."""
+
+NO_THREAD: Final = 0
+"""Of a request that no program waits for."""
 
 _PROC: Final = Path("/proc")
 
@@ -49,26 +57,29 @@ _EXIT_CODE_AT: Final = 52 - 3
 _GONE: Final = (b"Z", b"X")
 """States of threads that nobody has waited for yet."""
 
-_requesters: Final[dict[trio.lowlevel.Task, int]] = {}
-"""Who waits for the answer of each request under way that is interruptible, by the task that handles it."""
+_requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
+"""Those under way that are interruptible, by the task that handles each."""
 
 
 class interruptible:
-    """For ``with``: what this task does now is for a thread, and may be given up when that is killed."""
+    """For ``with``: what this task does now is for a thread, and may be given up when that is killed or time is up."""
 
-    __slots__ = ("_task", "_thread")
+    __slots__ = ("_task", "is_overdue", "thread")
 
     def __init__(self, thread: int) -> None:
-        self._thread = thread
+        self.thread = thread
+        self.is_overdue = False
         self._task = trio.lowlevel.current_task()
 
     def __enter__(self) -> None:
-        _requesters[self._task] = self._thread
+        _requests[self._task] = self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        del _requesters[self._task]
+        del _requests[self._task]
+        if self.is_overdue and isinstance(error, OperationGivenUp):  # after EINTR programs would try again
+            raise OSError(errno.EIO, "no answer from the servers in time (-o soft)") from error
 
 
 def is_dying(thread: int, proc: Path = _PROC) -> bool:
@@ -111,12 +122,18 @@ def _signal_lines(status: bytes) -> list[tuple[bytes, bytes]]:
     return [(name, value) for name, _, value in lines if name.startswith((b"Sig", b"ShdPnd")) and name != b"SigQ"]
 
 
-async def watch(give_up: Callable[[trio.lowlevel.Task], bool]) -> None:
-    """Give up what tasks wait for whose requester is being killed; until cancelled."""
-    before: dict[trio.lowlevel.Task, int] = {}
+async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
+    """Give up requests whose thread is being killed, or that have waited ``patience`` seconds; until cancelled."""
+    first_seen: dict[interruptible, float] = {}
     while True:
-        await trio.sleep(LOOK_S)
-        for task, thread in before.items():
-            if _requesters.get(task) == thread and is_dying(thread) and give_up(task):
-                log.info("a request of thread %d is given up: a signal ends it", thread)
-        before = dict(_requesters)
+        await trio.sleep(min(LOOK_S, patience / 4))
+        now = trio.current_time()
+        for task, request in _requests.items():
+            if request not in first_seen:
+                continue
+            request.is_overdue = now - first_seen[request] >= patience
+            if request.is_overdue or is_dying(request.thread):
+                was_waiting = give_up(task) or cheap_lock.give_up(task)
+                if was_waiting and not request.is_overdue:
+                    log.info("a request of thread %d is given up: a signal ends it", request.thread)
+        first_seen = {request: first_seen.get(request, now) for request in _requests.values()}

@@ -2,7 +2,9 @@
 
 import errno
 import logging
+import math
 import os
+import re
 import select
 import stat
 import tempfile
@@ -19,6 +21,7 @@ import trio
 from qunfs import mounts
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
+from qunfs.fuse_checks import DEVICE, require_fusermount
 from qunfs.fuse_client import interrupts
 from qunfs.fuse_client.contents import ContentStore, raise_descriptor_limit
 from qunfs.fuse_client.gathering import gathering
@@ -29,8 +32,6 @@ from qunfs.processes import followed
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)
-
-DEVICE: Final = "/dev/fuse"
 
 LOOK_S: Final = 5.0
 """How long a mount point may take to be looked at before it counts as dead."""
@@ -66,12 +67,21 @@ class MountOptions:
     """What the mount table shows as the device."""
     delegations: Mode = Mode.WRITE_THROUGH
     """It takes a :class:`HoldingClient`; and a time-out of 0, which says to ask always, turns them off."""
+    flags: frozenset[str] = frozenset()
+    """What the kernel sees to by itself, such as ``ro``."""
+    patience: float = math.inf
+    """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
 
     def fuse_options(self) -> set[str]:
         """The options for libfuse."""
         others = os.geteuid() == 0 if self.allow_other is None else self.allow_other
-        options = {"default_permissions", f"fsname={self.fsname}", "subtype=qunfs"}
+        options = {"default_permissions", f"fsname={_escaped(self.fsname)}", "subtype=qunfs", *self.flags}
         return options | {"allow_other"} if others else options
+
+
+def _escaped(value: str) -> str:
+    """For libfuse, where a comma ends an option; and pyfuse3 passes on nothing but ASCII."""
+    return re.sub(rb"[^ -~]|[,\\]", lambda found: b"\\%03o" % ord(found[0]), os.fsencode(value)).decode()
 
 
 async def serve(
@@ -169,7 +179,7 @@ class _Session:
                 with trio.CancelScope(shield=True) as serving:
                     nursery.start_soon(self._finish_when_cancelled, serving)
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
-                    nursery.start_soon(interrupts.watch, self._give_up)
+                    nursery.start_soon(interrupts.watch, self._give_up, options.patience)
                     nursery.start_soon(self._announce, on_ready)
                     await pyfuse3.main()
                 self._ended.set()
@@ -190,6 +200,10 @@ class _Session:
                 failed = True
         if failed:
             reason = " / ".join(said.text.split("\n")) or "no reason given"
+            if os.geteuid() != 0:  # root mounts without it
+                require_fusermount()
+                if "not permitted" in reason:
+                    reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
             raise LocalError(f"{self._mountpoint}: cannot be mounted: {reason}")
         fresh = _device_descriptors() - before
         if len(fresh) != 1:

@@ -14,6 +14,7 @@ from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.errors import StatusError, handler
 from qunfs.fuse_client.files import Files
 from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.name_cache import ABSENT
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
@@ -131,8 +132,9 @@ class NameLookup:
         if obj is None or not is_directory(obj):
             return None
         try:
-            attributes, asked = await self._attributes.get(obj, self._own)
-        except (StatusError, OperationRefused):
+            with interruptible(NO_THREAD):
+                attributes, asked = await self._attributes.get(obj, self._own)
+        except (StatusError, OperationRefused, OSError):
             return None
         void_in_kernel(parent)
         return self._attributes.entry(attributes, asked, asked - self._entry_timeout)

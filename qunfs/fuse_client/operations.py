@@ -36,7 +36,7 @@ from qunfs.fuse_client.file_io import FileIO
 from qunfs.fuse_client.files import Files, Handle
 from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.interrupts import interruptible
+from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.name_cache import NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
@@ -323,7 +323,8 @@ class QunfsOperations(pyfuse3.Operations):
     async def release(self, fh: int) -> None:
         handle = self._handles.pop(fh)
         handle.file.writers.discard(fh)
-        await self._io.release(handle)
+        with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
+            await self._io.release(handle)
 
     # --- directories --------------------------------------------------------------------------------------------------
 

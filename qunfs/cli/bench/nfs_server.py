@@ -54,8 +54,10 @@ def nfs_server(
     from qunfs.bench.nfs_server.turns import GANESHA, VARIANTS, Comparison
     from qunfs.bench.replicas import observed
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)
+    require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         if remedy := why_not_ganesha():
             view.done(f"nfs-ganesha is left out: {remedy}")

@@ -58,9 +58,11 @@ def work(
     from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
     from qunfs.bench.work import turns
     from qunfs.bench.work.steps import Job
+    from qunfs.fuse_checks import require_fuse
 
     names = _names(steps)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
+    require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
         with temporary_directory(place) as scratch:

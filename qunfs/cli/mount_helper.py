@@ -1,0 +1,121 @@
+"""``mount.qunfs``: what mount(8) runs for ``-t qunfs`` and for lines of /etc/fstab."""
+
+import os
+import sys
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from qunfs import mounts, processes
+from qunfs.cli.main import plain_errors
+from qunfs.cli.mount import WAIT_SECONDS, start
+from qunfs.cli.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
+from qunfs.cli.mount_request import MountRequest, prepare
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+NAME: Final = "mount.qunfs"
+EXIT_USAGE: Final = 1
+EXIT_NOT_MOUNTED: Final = 32
+_PARSER_USAGE: Final = 2
+"""The parser's exit code for wrong usage, which is that of mount(8) for a system error."""
+_FLAGS: Final = ("client", "contents", "wait")
+"""Options for what ``qunfs mount`` has flags for."""
+
+app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
+
+
+@app.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+def helper(
+    directory: Annotated[Path, typer.Argument(parser=Path, metavar="DIR", help="The cluster's directory.")],
+    mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="An empty directory.")],
+    options: Annotated[list[str] | None, typer.Option("-o", metavar="OPTS", help="Options, with commas.")] = None,
+    sloppy: Annotated[bool, typer.Option("-s", help="Ignore unknown options.")] = False,
+    fake: Annotated[bool, typer.Option("-f", help="Check what is given, but do not mount.")] = False,
+    verbose: Annotated[bool, typer.Option("-v", help="Say what is mounted, and where its log is.")] = False,
+    _no_mtab: Annotated[bool, typer.Option("-n", help="Ignored: the kernel keeps the mount table.")] = False,
+    _kind: Annotated[str | None, typer.Option("-t", metavar="TYPE", help="Ignored.")] = None,
+) -> None:
+    """Mount a qunfs cluster for mount(8) and fstab(5).
+
+    mount(8) runs this program for the types qunfs and fuse.qunfs.  It looks in /sbin, so link it there once:
+
+    \b
+      sudo ln -sf "$(command -v mount.qunfs)" "$(command -v mount.fuse.qunfs)" /sbin/
+
+    The generic options of mount(8) are accepted, and those of qunfs-mount(1).  These matter most:
+
+    \b
+      client=NAME    the client to mount as
+      contents=PATH  the local directory for file contents
+      wait=SECONDS   how long mounting waits for a quorum (30)
+      ro             read-only
+      soft           fail a request with EIO when it has waited too long
+      timeo=N        how long that is, in tenths of a second (600)
+      nonempty       mount over a directory that has files in it
+      async_updates  faster, but a crash loses the latest changes
+
+    "async" does nothing here, because it is part of "defaults".  Mounts are always nosuid and nodev.
+
+    \b
+    Example:
+      mount -t qunfs /srv/c /mnt/q -o ro,soft,timeo=100
+      echo '/srv/c /mnt/q qunfs _netdev,nofail 0 0' >> /etc/fstab
+
+    Exit codes: 0 mounted, 1 wrong usage, 32 not mounted (one line says why).
+    """
+    try:
+        flags, given = _sorted_out(options or [], sloppy)
+        wait = seconds_of("wait", flags["wait"], least=1) if "wait" in flags else WAIT_SECONDS
+    except LocalError as error:
+        say(f"{NAME}: {error}")
+        raise typer.Exit(EXIT_USAGE) from error
+    contents = Path(flags["contents"]) if "contents" in flags else None
+    request = prepare(Path(os.path.realpath(directory)), mountpoint, flags.get("client"), contents, given, wait)
+    if request.hides_files():
+        raise LocalError(f"{request.mountpoint}: not empty; choose another place, or hide its files with -o nonempty")
+    if verbose:
+        print(f"{NAME}: {directory} on {request.mountpoint} as {request.client}; log: {request.log}")
+    if not fake:
+        _await_predecessor(request)
+        start(request, keeps_group=True)
+
+
+def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
+    """The flags and the options that ``qunfs mount`` would be given.  Raises LocalError."""
+    given = parse_options(options)
+    if "remount" in given:
+        raise LocalError("-o remount: a mount keeps its options; unmount it and mount it again")
+    given.pop("async", None)
+    flags = {name: given.pop(name) or "" for name in _FLAGS if name in given}
+    for name, value in flags.items():
+        if not value:
+            raise LocalError(f"-o {name}: needs a value; write {name}=VALUE")
+    if sloppy:
+        given = {name: value for name, value in given.items() if name in OPTION_TYPES}
+    typed_options(given, also=_FLAGS)
+    return flags, [*as_words(given), "show_source"]  # by its source "mount -a" knows what is mounted already
+
+
+def _await_predecessor(request: MountRequest) -> None:
+    """umount(8) returns before the process of a mount has let go of its contents folder."""
+    ending = [
+        record.pid
+        for record in mounts.records(request.cluster)
+        if record.contents == str(request.contents)
+        and record.nfs_clients is None
+        and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
+    ]
+    if ending := processes.wait_gone(ending, mounts.UNMOUNT_STEP_SECONDS):
+        say(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")
+        processes.wait_gone(ending, request.wait_seconds)
+
+
+def main() -> None:
+    """Run the command line, and end with the exit codes of mount(8)."""
+    with plain_errors(NAME, EXIT_NOT_MOUNTED):
+        try:
+            app(prog_name=NAME)
+        except SystemExit as end:
+            sys.exit(EXIT_USAGE if end.code == _PARSER_USAGE else end.code)

@@ -1,0 +1,101 @@
+"""What follows -o: our own options, and those that every file system takes."""
+
+import math
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError
+
+TIMEOUT_SECONDS_MAX: Final = 86400.0
+TIMEO: Final = 600
+"""Tenths of a second, the default of nfs(5)."""
+
+KERNEL_FLAGS: Final = ("ro", "noexec", "noatime", "sync", "dirsync")
+OPTION_TYPES: Final = {
+    "attr_timeout": float,
+    "entry_timeout": float,
+    "allow_other": bool,
+    "nocto": bool,
+    "async": bool,
+    "async_updates": bool,
+    "nodeleg": bool,
+    "cache_mb": int,
+    "soft": bool,
+    "timeo": int,
+    "nonempty": bool,
+    "show_source": bool,
+    **dict.fromkeys(KERNEL_FLAGS, bool),
+}
+_UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
+_WITHOUT_EFFECT: Final = re.compile(
+    r"defaults|default_permissions|_netdev|nofail|comment|silent|loud|[xX]-.*"
+    r"|(no)?(auto|users?|owner|group|suid|dev|diratime|relatime|strictatime|lazytime|iversion|mand)"
+)
+"""Meant for mount(8) or systemd, or about something that is the same for all our mounts."""
+
+
+def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
+    """``-o a=1,b -o c`` by name; a later value replaces an earlier one, as ``rw`` does ``ro``."""
+    given: dict[str, str | None] = {}
+    for text in texts:
+        for part in filter(None, (part.strip() for part in text.split(","))):
+            name, equals, value = part.partition("=")
+            if part in _UNDOES:
+                given.pop(_UNDOES[part], None)
+            elif not _WITHOUT_EFFECT.fullmatch(name):
+                given[name] = value if equals else None
+    return given
+
+
+def as_words(given: dict[str, str | None]) -> list[str]:
+    """What :func:`parse_options` reads back."""
+    return [name if value is None else f"{name}={value}" for name, value in given.items()]
+
+
+def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dict[str, float | bool]:
+    """The values of -o options; the caller has taken out those in ``also``.  Raises LocalError for a bad one."""
+    for name in given:
+        if name not in OPTION_TYPES:
+            raise _unknown(name, [*OPTION_TYPES, *also])
+    typed = {name: _value_of(name, value) for name, value in given.items()}
+    if typed.pop("async_updates", False):
+        typed["async"] = True
+    if "async" in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
+        raise LocalError("-o async: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
+    if "async" in typed and ("sync" in typed or "dirsync" in typed):
+        raise LocalError("-o async: sends changes late, which sync and dirsync forbid; leave one out")
+    if typed.get("timeo") == 0:
+        raise LocalError("-o timeo=0: give tenths of a second, at least 1")
+    return typed
+
+
+def _unknown(name: str, known: Sequence[str]) -> LocalError:
+    from difflib import get_close_matches
+
+    guess = "".join(f"; did you mean {near}?" for near in get_close_matches(name.lower(), known, 1))
+    return LocalError(f"-o {name}: unknown; the options are {', '.join(known)}{guess}")
+
+
+def _value_of(name: str, value: str | None) -> float | bool:
+    kind = OPTION_TYPES[name]
+    if kind is bool:
+        if value is not None:
+            raise LocalError(f"-o {name}: takes no value")
+        return True
+    if kind is int:
+        if not re.fullmatch(r"[0-9]{1,7}", value or ""):
+            raise LocalError(f"-o {name}={value or ''}: give a whole number below ten million")
+        return int(value or "")
+    return seconds_of(name, value or "")
+
+
+def seconds_of(name: str, value: str, least: int = 0) -> float:
+    """The value of an option that is a time.  Raises LocalError."""
+    try:
+        seconds = float(value)
+    except ValueError:
+        seconds = math.nan
+    if not least <= seconds <= TIMEOUT_SECONDS_MAX:
+        raise LocalError(f"-o {name}={value}: give seconds from {least} to {TIMEOUT_SECONDS_MAX:.0f}")
+    return seconds

@@ -1,0 +1,28 @@
+"""TOML as editors save it and as it comes out of a mail."""
+
+import json
+import re
+import tomllib
+from typing import Any, Final
+
+_PLAIN: Final = str.maketrans("\u00a0\u202f\u201c\u201d\u201e\u2018\u2019", '  """\'\'', "\ufeff\u200b\x1a")
+"""Fixed spaces, typographic quotes, and marks that nobody sees."""
+_BOOLEAN: Final = r"(?im)=[ \t]*(true|false)(?=[ \t]*(#|$))"
+
+
+def decoded(saved: bytes) -> str:
+    """From UTF-8, UTF-16 or UTF-32, with any line ends.
+
+    All values are ASCII, so what an 8-bit encoding has beyond that is in a comment, or is refused with its field.
+    """
+    text = saved.decode(json.detect_encoding(saved), "replace")
+    return re.sub(r"\r+\n|\r", "\n", text)
+
+
+def parsed(saved: bytes) -> dict[str, Any]:
+    """Only what is not TOML as it stands is tidied.  Raises TOMLDecodeError."""
+    text = decoded(saved)
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        return tomllib.loads(re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN)))

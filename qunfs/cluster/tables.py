@@ -1,0 +1,177 @@
+"""The tables of cluster.toml, read field by field, in whatever case and spacing they were typed."""
+
+import logging
+import re
+import reprlib
+import ssl
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, cast
+
+from qunfs.cluster.model import CLIENTS_MAX, ID_MAX
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
+
+log = logging.getLogger(__name__)
+
+KEYS: Final = {
+    "": (
+        *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
+        *("contents", "key_fingerprint", "reserve_bytes", "genesis", "server", "client"),
+    ),
+    "genesis": ("uid", "gid", "mode", "time_ns"),
+    "server": ("index", "host", "port", "block_port", "mac_public", "certificate"),
+    "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
+}
+"""Of each kind of table."""
+REMEDY: Final = "correct it or restore the file"
+LEVELS_MAX: Final = 3
+_FAULTS_MAX: Final = 64
+_PEM: Final = re.compile(r"[\x20-\x7e\t\n]{1,16384}")
+
+
+def _usual(key: str) -> str:
+    return re.sub(r"[\s-]+", "_", key.strip().lower())
+
+
+def _nearest(key: str, others: Iterable[str], likeness: float) -> str | None:
+    from difflib import get_close_matches
+
+    spellings = {_usual(other): other for other in others}
+    return next((spellings[near] for near in get_close_matches(_usual(key), spellings, 1, likeness)), None)
+
+
+@lru_cache(CLIENTS_MAX)
+def _warn_once(text: str) -> None:
+    log.warning("%s", text)
+
+
+@lru_cache(CLIENTS_MAX)
+def _certificate(pem: str) -> bytes:
+    """A PEM certificate as DER.  To look at one takes a millisecond, and a process that runs reads the file again.
+
+    Raises ValueError or SSLError when it is none.
+    """
+    der = ssl.PEM_cert_to_DER_cert(pem)
+    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=der)
+    return der
+
+
+class Table:
+    """One table of cluster.toml, read field by field; every complaint names the file and the field."""
+
+    def __init__(self, path: Path, where: str, fields: dict[str, Any], exact: bool = False) -> None:
+        """``exact``: a key in another spelling is an unknown one."""
+        self.path, self.where, self._exact = path, where, exact
+        self._known = KEYS[where.partition("[")[0]]
+        self._fields = {key: value for key, value in fields.items() if key in self._known}
+        self._unknown: list[str] = []
+        for key in sorted(fields.keys() - self._known):
+            if not exact and _usual(key) in self._known and _usual(key) not in self._fields:
+                self._fields[_usual(key)] = fields[key]
+            else:
+                self._fields[key] = fields[key]
+                self._unknown.append(key)
+
+    def error(self, field: str, must: str) -> LocalError:
+        """A complaint about a field, to be raised."""
+        name = f"{self.where}.{field}" if self.where else field
+        return LocalError(f"{self.path}: {name} must be {must} ({self._found(field)}); {REMEDY}")
+
+    def _found(self, field: str) -> str:
+        if field in self._fields:
+            return f"it is {reprlib.repr(self._fields[field])}"
+        near = _nearest(field, self._unknown, 0.6)
+        return "it is missing" + ("" if near is None else f", and {reprlib.repr(near)} is an unknown key")
+
+    def warn_of_unknown(self) -> None:
+        """They are no errors: files with such keys have always loaded."""
+        for key in self._unknown:
+            _warn_once(
+                f"{self.path}: unknown key {reprlib.repr(key)} {f'in {self.where}' if self.where else 'at the top'} "
+                f"has no effect; the nearest known one is {_nearest(key, self._known, 0.0)}: correct or remove it"
+            )
+
+    def integer(self, field: str, low: int, high: int) -> int:
+        value = self._fields.get(field)
+        if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
+            raise self.error(field, f"a whole number from {low} to {high}")
+        return value
+
+    def text(self, field: str, pattern: re.Pattern[str], must: str) -> str:
+        value = self._fields.get(field)
+        if not isinstance(value, str) or not pattern.fullmatch(value.strip()):
+            raise self.error(field, must)
+        return value.strip()
+
+    def quorums(self, n: int) -> QuorumSystem:
+        """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""
+        nested = self.has("levels")
+        levels = self._levels() if nested else [(self.integer("b", 0, _FAULTS_MAX), self.integer("t", 0, _FAULTS_MAX))]
+        try:
+            return recursive_threshold(levels, n) if nested else threshold(*levels[0], n)
+        except LocalError as error:
+            raise LocalError(f"{self.path}: {error}; {REMEDY}") from error
+
+    def _levels(self) -> list[tuple[int, int]]:
+        for field in ("b", "t"):
+            if field in self._fields:
+                raise self.error(field, "left out: levels say what is tolerated")
+        value = self._fields["levels"]
+        levels: list[tuple[int, int]] = []
+        for level in value if isinstance(value, list) else ():
+            match level:
+                case [int(b), int(t)] if 0 <= b <= t <= _FAULTS_MAX and bool not in (type(b), type(t)):
+                    levels.append((b, t))
+        if not isinstance(value, list) or not 1 <= len(value) == len(levels) <= LEVELS_MAX:
+            raise self.error("levels", f"1 to {LEVELS_MAX} pairs [b, t] with 0 <= b <= t <= {_FAULTS_MAX}")
+        return levels
+
+    def choice(self, field: str, choices: Sequence[str]) -> str:
+        value = self._fields.get(field)
+        value = value.strip().lower() if isinstance(value, str) else None
+        if value not in choices:
+            raise self.error(field, "one of " + ", ".join(f'"{choice}"' for choice in choices))
+        return cast(str, value)
+
+    def hexadecimal(self, field: str, length: int) -> bytes:
+        return bytes.fromhex(self.text(field, re.compile(f"[0-9a-fA-F]{{{2 * length}}}"), f"{2 * length} hex digits"))
+
+    def certificate(self, field: str) -> bytes:
+        """A PEM certificate as DER."""
+        pem = self.text(field, _PEM, "a PEM certificate")
+        try:
+            return _certificate(pem)
+        except (ValueError, ssl.SSLError) as error:
+            raise self.error(field, "a PEM certificate") from error
+
+    def id_range(self, field: str) -> tuple[int, int]:
+        value = self._fields.get(field)
+        match value:
+            case [int(low), int(high)] if 0 <= low <= high <= ID_MAX:
+                return low, high
+        raise self.error(field, f"[lowest, highest] with 0 <= lowest <= highest <= {ID_MAX}")
+
+    def has(self, field: str) -> bool:
+        return field in self._fields
+
+    def boolean(self, field: str, default: bool) -> bool:
+        """True or false; the default when it is left out."""
+        value = self._fields.get(field, default)
+        if not isinstance(value, bool):
+            raise self.error(field, "true or false")
+        return value
+
+    def table(self, field: str) -> "Table":
+        value = self._fields.get(field)
+        if not isinstance(value, dict):
+            raise self.error(field, "a table")
+        return Table(self.path, field, value, self._exact)
+
+    def tables(self, field: str, count_max: int) -> "list[Table]":
+        value = self._fields.get(field)
+        if not isinstance(value, list) or not 1 <= len(value) <= count_max or any(type(v) is not dict for v in value):
+            raise self.error(field, f"given from 1 to {count_max} times as [[{field}]]")
+        return [Table(self.path, f"{field}[{i}]", entry, self._exact) for i, entry in enumerate(value)]
