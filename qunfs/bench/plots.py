@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.bench import paper
+from qunfs.bench.contents.plot import contents
 from qunfs.bench.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
 from qunfs.bench.nfs_server.plot import nfs_server
 from qunfs.old_names import attributes_of
@@ -320,6 +321,7 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "postmark": postmark,
     "work": real_work,
     "creates": creates,
+    "contents": contents,
     "sync": sync,
     "registers": registers,
     "scale-names": scale("names", "names in a directory"),

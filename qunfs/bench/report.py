@@ -152,6 +152,7 @@ _RATIOS: Final = (
     ("of ganesha", at("share_of_ganesha")),
     ("of a mount", at("share_of_fuse")),
     ("speedup", at("speedup")),
+    *((name, at(name)) for name in ("figure", "unit", "ratio")),
 )
 _STEP: Final = (
     *((name, at(name)) for name in ("variant", "b", "durability", "operation", "seconds")),

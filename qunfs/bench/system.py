@@ -170,10 +170,11 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
         tear_down(directory)
 
 
-def mount(system: System, options: str = "") -> None:
+def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a system whose replicas run.  Raises LocalError with the reason when that fails."""
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(system.cluster.directory), str(system.mountpoint)]
     command += ["-o", options] if options else []
+    command += ["--client", client] if client else []
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )

@@ -43,6 +43,7 @@ RESULTS = [
     record("postmark", None, operation="transaction", variant="directory"),
     record("work", variant="fuse", share_of_passthrough=0.5, parts=[part("rm", cold=False, share_of_passthrough=0.5)]),
     record("creates", variant="direct"),
+    record("contents", operation="cold read", unit="MiB/s", ratio=0.5),
     record("nfs-server", operation="create", variant="nfs", updates_per_round_trip=4.0),
     record("nfs-server", None, operation="create", variant="ganesha", updates_per_round_trip=None),
     record("sync", variant="object sync", parts=[part("first"), part("again")]),

@@ -1,0 +1,1 @@
+"""What replicated contents cost, beside local contents and plain copies (docs/benchmarks-contents.md)."""

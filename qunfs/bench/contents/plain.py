@@ -1,0 +1,81 @@
+"""The baseline for large files: processes that copy between a Unix socket and a file, and do nothing else."""
+
+import contextlib
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs.blocks.messages import SOCKET_BYTES
+from qunfs.protocol.model.errors import LocalError
+
+_SIGN: Final = b"."
+
+
+@contextlib.contextmanager
+def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
+    """The socket of a process that stores one file, and then sends it whenever it is asked."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        for end in (ours, theirs):
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BYTES)
+        command = [sys.executable, "-m", __name__, str(path), str(size), durability]
+        with subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=True, cwd="/") as child:
+            try:
+                theirs.close()
+                _receive(ours, len(_SIGN))
+                yield ours
+            finally:
+                child.kill()
+
+
+def store(copiers: Sequence[socket.socket], pieces: Sequence[bytes]) -> None:
+    """Return when each has the file."""
+    for piece in pieces:
+        for one in copiers:
+            one.sendall(piece)
+    for one in copiers:
+        _receive(one, len(_SIGN))
+
+
+def fetch(one: socket.socket, size: int) -> None:
+    """Get the file and do nothing with it."""
+    one.sendall(_SIGN)
+    _receive(one, size)
+
+
+def _receive(peer: socket.socket, size: int) -> None:
+    for _ in _arriving(peer, size):
+        pass
+
+
+def _arriving(peer: socket.socket, size: int) -> Iterator[memoryview]:
+    buffer = memoryview(bytearray(min(size, SOCKET_BYTES)))
+    while size:
+        count = peer.recv_into(buffer, min(size, len(buffer)), socket.MSG_WAITALL)
+        if not count:
+            raise LocalError("a plain copy broke off: see whether the disk is full")
+        size -= count
+        yield buffer[:count]
+
+
+def _serve(path: str, size: str, durability: str) -> None:
+    buffer = memoryview(bytearray(SOCKET_BYTES))
+    with socket.socket(fileno=0) as peer, open(path, "w+b") as file:
+        peer.sendall(_SIGN)
+        file.writelines(_arriving(peer, int(size)))
+        file.flush()
+        if durability == "sync":
+            os.fdatasync(file)
+        peer.sendall(_SIGN)
+        while peer.recv(len(_SIGN)):
+            file.seek(0)
+            while count := file.readinto(buffer):
+                peer.sendall(buffer[:count])
+
+
+if __name__ == "__main__":
+    _serve(*sys.argv[1:])

@@ -1,0 +1,100 @@
+"""``qunfs bench contents``: what replicated contents cost."""
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption, RepeatOption
+from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.options import Durability, DurabilityOption
+
+
+def contents(
+    parts: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these parts, such as write,read.")] = None,
+    faults: OneLevelOption = 1,
+    durability: DurabilityOption = Durability.SYNC,
+    files: Annotated[int, typer.Option(min=1, metavar="N", help="Files that PostMark starts with.")] = 500,
+    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = 1000,
+    file_mib: Annotated[
+        int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
+    ] = 256,
+    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 10240,
+    against: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="PROGRAM",
+            exists=True,
+            dir_okay=False,
+            help="Compare PostMark on local contents with another qunfs; other parts run only if named.",
+        ),
+    ] = None,
+    repeat: RepeatOption = 5,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Measure replicated contents.
+
+    Each part takes turns with its baseline, at the same durability.  All take some minutes, and 34 GB of disk.
+
+    \b
+      postmark  PostMark, against local contents
+      write     a large file written and synced, against t+b+1 plain copies
+      read      that file read by a new mount, against one plain copy
+      cached    that file read again, against local contents
+      latency   getattr beside a writer, against an idle cluster
+      memory    a mount that writes a very large file, against its first tenth
+
+    \b
+    Example:
+      qunfs bench contents --parts write,read --json contents.json
+      qunfs bench contents --against ../older/.venv/bin/qunfs
+
+    Exit codes: 0 measured and the bytes are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.bench.contents import rounds
+    from qunfs.bench.contents.stage import Plan
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.system import interruptible
+
+    names, other = _names(parts, against), str(against.absolute()) if against else None
+    plan = Plan(faults, durability.value, files, transactions, file_mib, stream_mib, other)
+    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+        view.done(rounds.require_room(plan, names, place))
+        records = rounds.measure(plan, names, repeat, place, view.step, view.progress)
+        rows = [{**one, "baseline": baseline} for one, baseline in zip(records[::2], records[1::2], strict=True)]
+        view.done(f"b={faults}, durability {durability.value} on both sides")
+        out.finish(document("contents", records, plan=asdict(plan)), COLUMNS, view, plot_to, rows)
+
+
+def _names(text: str | None, against: Path | None) -> list[str]:
+    """The parts to run.  Raises typer.BadParameter."""
+    from qunfs.bench.contents.rounds import PARTS
+
+    known = [name for name in PARTS if name != "against"]
+    names = [] if text is None else [name.strip() for name in text.split(",")]
+    for name in names:
+        if name not in known:
+            raise typer.BadParameter(f"{name!r} is not a part: choose from {', '.join(known)}")
+    return [*names, "against"] if against else names or known
+
+
+def _figure(one: Figures) -> str:
+    return number(one["figure"]) + ("*" if one["disturbed"] else "")
+
+
+def _range(one: Figures) -> str:
+    ratios = [run["ratio"] for run in one["runs"]]
+    return f"{min(ratios):.2f}-{max(ratios):.2f}" if len(ratios) > 1 else "-"
+
+
+COLUMNS: Final = (
+    ("what", field("operation")),
+    ("unit", field("unit")),
+    ("measured", _figure),
+    ("baseline", lambda one: f"{one['baseline']['variant']}: {_figure(one['baseline'])}"),
+    ("ratio", field("ratio", digits=2)),
+    ("range", _range),
+)
