@@ -304,7 +304,8 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
         yield
     except OSError as error:
         where = error.filename or cluster.directory
-        raise LocalError(f"cannot write {where} ({error.strerror}): free space or repair the disk") from error
+        remedy = "run this as its owner" if isinstance(error, PermissionError) else "free space or repair the disk"
+        raise LocalError(f"cannot write {where} ({error.strerror}): {remedy}") from error
 
 
 @contextlib.contextmanager

@@ -152,9 +152,8 @@ def _changing(directory: Path | str) -> Iterator[Cluster]:
             os.close(opened)
     except OSError as error:
         where = error.filename or cluster.directory
-        raise LocalError(
-            f"nothing changed: cannot write {where} ({error.strerror}); free space or repair it"
-        ) from error
+        remedy = "run this as its owner" if isinstance(error, PermissionError) else "free space or repair it"
+        raise LocalError(f"nothing changed: cannot write {where} ({error.strerror}); {remedy}") from error
 
 
 @contextlib.contextmanager
