@@ -1,0 +1,66 @@
+"""``qunfs deploy``: write the files that other programs need to run and watch a cluster."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from qunfs import __version__
+from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.output import say
+
+
+class Kind(StrEnum):
+    """Whom the files are for."""
+
+    SYSTEMD = "systemd"
+    COMPOSE = "compose"
+    KUBERNETES = "kubernetes"
+    MONITORING = "monitoring"
+    LOGROTATE = "logrotate"
+
+
+def deploy(
+    kind: Annotated[Kind, typer.Argument(metavar="KIND", help=f"One of {', '.join(Kind)}.")],
+    directory: ClusterDirectory,
+    output: Annotated[Path, typer.Option("--output", "-o", metavar="FOLDER", help="Where the files go.")] = Path(),
+    client: ClientName = None,
+    image: Annotated[str, typer.Option(metavar="NAME:TAG", help="The containers' image.")] = f"qunfs:{__version__}",
+    force: Annotated[bool, typer.Option("--force", help="Replace files that are there and differ.")] = False,
+) -> None:
+    """Write files for systemd, containers or monitoring.
+
+    They are filled in for the cluster and for this installation of qunfs, and hold no keys.  Nothing is started; the
+    next steps are printed.
+
+    systemd gets units for the servers whose keys are in DIR and, with a client's keys, for the NFS server, gc and
+    scrub.  They run as the owner of DIR.  compose and kubernetes run all servers, and come with a Containerfile.
+    monitoring is for Prometheus and Grafana, and logrotate for the logs in DIR/log.
+
+    \b
+    Example:
+      qunfs deploy systemd /srv/qunfs -o /etc/systemd/system
+      qunfs deploy compose c -o containers
+
+    Exit codes: 0 written, 1 not written (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.deploy import containers, machine, templates, watching
+
+    loaded = cluster.load(directory)
+    match kind:
+        case Kind.SYSTEMD:
+            made = machine.systemd(loaded, client)
+        case Kind.COMPOSE:
+            made = containers.compose(loaded, image)
+        case Kind.KUBERNETES:
+            made = containers.kubernetes(loaded, image)
+        case Kind.MONITORING:
+            made = watching.monitoring(loaded)
+        case Kind.LOGROTATE:
+            made = machine.logrotate(loaded)
+    templates.write(made.files, output, force)
+    say(f"{output}: {', '.join(made.files)}\nnext:")
+    for step in made.steps:
+        say(f"  {step}")

@@ -1,0 +1,1 @@
+"""Files for service managers, containers and monitoring, and what fills them in for a cluster."""

@@ -1,0 +1,80 @@
+"""Files for this machine's systemd and logrotate."""
+
+import grp
+import pwd
+import sys
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster import Cluster
+from qunfs.deploy.templates import Deployment, filled, plain
+from qunfs.protocol.model.errors import LocalError
+
+_UPKEEP: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
+
+
+def systemd(cluster: Cluster, client: str | None) -> Deployment:
+    """Units for those whose keys are here.  Raises LocalError."""
+    servers = [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
+    name = cluster.client(client).name
+    values = _values(cluster, servers) | {"client": name}
+    files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
+    if servers:
+        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", **values)
+        steps.append("systemctl enable --now " + " ".join(f"qunfs-server@{server}" for server in servers))
+    if client is not None or cluster.client_directory(name).is_dir():
+        cluster.client_tls(name)
+        files["qunfs-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
+        steps.append("to serve NFS: systemctl enable --now qunfs-nfs")
+        if cluster.replicates_contents:
+            files |= _upkeep(values)
+            steps.append("on one machine: systemctl enable --now qunfs-gc.timer qunfs-scrub.timer")
+    if not files:
+        raise LocalError(f"{cluster.directory}: no server's or client's keys are here; bring them with: qunfs bundle")
+    return Deployment(files, steps)
+
+
+def logrotate(cluster: Cluster) -> Deployment:
+    """For the logs of "up" and "mount".  Raises LocalError."""
+    user, group = _owner(cluster)
+    text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
+    return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
+
+
+def _upkeep(values: dict[str, str]) -> dict[str, str]:
+    files = {}
+    for job, when in _UPKEEP.items():
+        options = f"{job.upper()}_OPTIONS"
+        files[f"qunfs-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
+        files[f"qunfs-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when)
+    return files
+
+
+def _values(cluster: Cluster, servers: list[int]) -> dict[str, str]:
+    directory = cluster.directory.resolve()
+    kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
+    disks = [kind(server).resolve() for server in servers for kind in kinds if kind(server).is_symlink()]
+    needed = (directory, *disks, Path(sys.executable), Path(__file__))
+    needs_tmp = any(path.is_relative_to(tmp) for path in needed for tmp in ("/tmp", "/var/tmp"))  # noqa: S108
+    return {
+        "directory": plain(directory),
+        "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
+        "program": _program(),
+        "local_servers": "".join(f" qunfs-server@{server}.service" for server in servers),
+        "sandbox": filled("systemd/sandbox.part", user=_owner(cluster)[0], private_tmp="no" if needs_tmp else "yes"),
+    }
+
+
+def _program() -> str:
+    """This very installation, whatever the PATH has."""
+    python = Path(sys.executable)
+    script = python.with_name("qunfs")
+    return f'"{plain(script)}"' if script.exists() else f'"{plain(python)}" -m qunfs.cli.main'
+
+
+def _owner(cluster: Cluster) -> tuple[str, str]:
+    found = cluster.directory.stat()
+    try:
+        return pwd.getpwuid(found.st_uid).pw_name, grp.getgrgid(found.st_gid).gr_name
+    except KeyError:
+        raise LocalError(f"{cluster.directory}: its owner or group has no name here; change them: chown -R") from None

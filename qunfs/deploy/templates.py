@@ -1,0 +1,45 @@
+"""Fills in the files of this package, where ``@NAME@`` stands for a value, and writes them out."""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError
+
+FOLDER: Final = Path(__file__).parent
+
+
+@dataclass(frozen=True, slots=True)
+class Deployment:
+    """Texts by file name, and what the operator does with them."""
+
+    files: dict[str, str]
+    steps: list[str]
+
+
+def filled(template: str, /, **values: object) -> str:
+    """The text of a template."""
+    text = (FOLDER / template).read_text("utf-8")
+    return re.sub(r"@([A-Z_]+)@", lambda found: str(values[found[1].lower()]).rstrip("\n"), text)
+
+
+def plain(path: Path) -> str:
+    """A path that means itself between the quotes of systemd, YAML and logrotate.  Raises LocalError for others."""
+    if odd := re.search(r"[^\w/ .+,=@~-]", str(path)):
+        raise LocalError(f"{str(path)!r}: {odd[0]!r} cannot stand in these files; move it to a path without")
+    return str(path)
+
+
+def write(files: dict[str, str], folder: Path, force: bool) -> None:
+    """Raises LocalError, before anything is written, if a file is there and differs: it may have been edited."""
+    wanted = {folder / name: text.encode() for name, text in files.items()}
+    try:
+        for path, content in wanted.items():
+            if not force and path.exists() and path.read_bytes() != content:
+                raise LocalError(f"{path}: is there and differs; replace it with --force, or choose another --output")
+        folder.mkdir(parents=True, exist_ok=True)
+        for path, content in wanted.items():
+            path.write_bytes(content)
+    except OSError as error:
+        raise LocalError(f"{error.filename or folder}: {error.strerror}; choose another --output") from error
