@@ -3,11 +3,13 @@
 import contextlib
 import fcntl
 import os
+import socket
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from qunfs import figures
 from qunfs.block_server import index
 from qunfs.block_server.answering import Answerer
 from qunfs.block_server.service import BlockService
@@ -22,7 +24,13 @@ _NICENESS: Final = 5
 MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
 
 
-def run(cluster: Cluster, server: int, durable: bool, make_answerer: MakeAnswerer = Answerer) -> int:
+def run(
+    cluster: Cluster,
+    server: int,
+    durable: bool,
+    make_answerer: MakeAnswerer = Answerer,
+    line: socket.socket | None = None,
+) -> int:
     """Serve until killed, or return the exit code of a failure."""
     directory = cluster.blocks_directory(server)
     try:
@@ -30,6 +38,8 @@ def run(cluster: Cluster, server: int, durable: bool, make_answerer: MakeAnswere
         store = BlockStore(directory, cluster.identity, durable)
         service = BlockService(cluster, server, make_answerer(store, cluster.quorums))
         service.listen()
+        if line is not None:
+            service.reactor.add_reader(line.fileno(), lambda: figures.answer(line, service.figures))
         _announce(pid_file(cluster, server))
         os.nice(_NICENESS)
         while True:

@@ -8,13 +8,13 @@ import contextlib
 import math
 import os
 import time
-from collections import deque
-from typing import Final
+from collections import Counter, deque
+from typing import Any, Final
 
 from qunfs.block_server.answering import Answerer
 from qunfs.block_server.store import log
 from qunfs.blocks import messages
-from qunfs.blocks.messages import MORE, PUT, Status
+from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, Status
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import stamp_of
 from qunfs.cluster.successor import renewed_servers, successor
@@ -43,6 +43,7 @@ class BlockService:
         self._paused: set[Connection] = set()
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
+        self._served: Counter[int] = Counter()
         self._file, self._read_at, self._complaint = str(cluster.directory / FILE_NAME), 0.0, ""
         self._go_by(cluster)
 
@@ -68,6 +69,12 @@ class BlockService:
             self._pause(connection, connection in self._waiting)
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
             self._acknowledge()
+
+    def figures(self) -> dict[str, Any]:
+        """For the metrics of its replica."""
+        usage, served = self._answerer.store.usage(), self._served
+        sizes = {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "total": usage.total}
+        return {**sizes, "requests": {"put": served[PUT], "get": served[GET], "question": served[QUESTION]}}
 
     # ---- what the reactor tells
 
@@ -111,6 +118,7 @@ class BlockService:
             log.warning("%s sent the block server a malformed message: %s", connection.peer, error)
             connection.close(f"malformed message: {error}")
             return
+        self._served[request.kind] += 1
         answer = self._answerer.answer(self._clients[connection.peer.index], request)
         if answer is None:
             return

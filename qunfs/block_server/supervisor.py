@@ -4,6 +4,7 @@ import ctypes
 import logging
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -27,9 +28,10 @@ _PR_SET_PDEATHSIG: Final = 1
 class Supervisor:
     """Starts a block server, and again whenever it ends."""
 
-    def __init__(self, cluster: Cluster, server: int, durability: str) -> None:
-        self._server = server
-        arguments = [str(cluster.directory), str(server), durability, str(os.getpid())]
+    def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
+        """``line`` becomes its standard input, on which it is asked for its figures."""
+        self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
+        arguments = [str(cluster.directory), str(server), durability, str(os.getpid()), *(["asked"] if line else [])]
         self._command = [sys.executable, "-m", _MODULE, *arguments]
         self._lock, self._stopping = threading.Lock(), threading.Event()
         self._child = self._start()
@@ -44,7 +46,7 @@ class Supervisor:
         self._thread.join(processes.STOP_SECONDS_MAX / 2)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(self._command, stdin=subprocess.DEVNULL)  # noqa: S603 - this program
+        return subprocess.Popen(self._command, stdin=self._input)  # noqa: S603 - this program
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2

@@ -12,7 +12,7 @@ import trio
 from qunfs import mounts
 from qunfs.cli.mount_reports import WAITING
 from qunfs.cli.mount_versions import FileVersions
-from qunfs.cli.output import ways_out
+from qunfs.cli.output import in_words, ways_out
 from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cli.throttle import QUIET_SECONDS, Throttle
 from qunfs.cluster import FILE_NAME, Cluster
@@ -42,7 +42,7 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
     error: BaseException = expected
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
-    return LocalError(str(error))
+    return LocalError(in_words(error))
 
 
 async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
@@ -59,18 +59,28 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
 
 
 async def keep_record(
-    cluster: Cluster, core: "QuClient", own: Callable[[], mounts.MountRecord], blocks: "BlockClient | None" = None
+    cluster: Cluster,
+    core: "QuClient",
+    own: Callable[[], mounts.MountRecord],
+    blocks: "BlockClient | None" = None,
+    metrics: str | None = None,
 ) -> None:
     """Publish what operations wait for, whom the client suspects and its counters.
 
     ``own`` gives the rest of the record.  The client logs the waiting itself.  With replicated contents, other
-    machines get to see it too.
+    machines get to see it too.  ``metrics`` is where to serve it to Prometheus.
     """
-    latest = own()
+    latest, page = own(), None
+    if metrics is not None:
+        from qunfs.metrics.client import ClientMetrics
+
+        page = ClientMetrics(core, latest, metrics)
 
     def note(record: mounts.MountRecord) -> None:
         nonlocal latest
         latest = record
+        if page is not None:
+            page.note(record)
 
     async with trio.open_nursery() as nursery:
         if blocks is not None:

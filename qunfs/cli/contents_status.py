@@ -12,8 +12,9 @@ from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cli.asking import ANSWER_SECONDS_MAX
-from qunfs.cli.contents_reports import print_table
+from qunfs.cli.causes import cause_of, explanations
 from qunfs.cli.output import counted
+from qunfs.cli.screen import columns, tell
 from qunfs.cli.suspects import Suspect, hearsay
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers
@@ -28,6 +29,7 @@ class ContentsStatus:
     def __init__(self, loaded: Cluster, client: str | None) -> None:
         self._loaded, self._client, self._copies = loaded, client, placing.copies(loaded.quorums)
         self._usages: dict[int, Usage] = {}
+        self._why: dict[int, str] = {}
         self._mounts: list[Notice] = []
         self._scrub: Notice | None = None
         self._unread = {one.name for one in loaded.clients if one.rights == "rw"}
@@ -45,6 +47,7 @@ class ContentsStatus:
         async def ask(server: int) -> None:
             with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(OSError):
                 self._usages[server] = await blocks.usage(server)
+            self._why |= blocks.why_unreached()
 
         async with blocks.running(), trio.open_nursery() as nursery:
             for server in range(self._loaded.n):
@@ -89,6 +92,9 @@ class ContentsStatus:
             if usage := self._usages.get(server.index):
                 state = "running" if usage.free >= SEALED_BYTES_MAX else "full"
                 row |= {"state": state, "blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free}
+            else:
+                reason = self._why.get(server.index)
+                row |= {"cause": cause_of(reason), "reason": reason}
             rows.append(row)
         return rows
 
@@ -102,19 +108,20 @@ class ContentsStatus:
     def tell_of_blocks(self) -> None:
         """For people."""
         rows, where = self._servers(), shlex.quote(str(self._loaded.directory))
-        print_table(("block server", "address", "state", "blocks", "used", "free"), map(_cells, rows))
+        heads = ("block server", "address", "state", "blocks", "used", "free")
+        print("", *columns(heads, map(_cells, rows), texts=3, needed=6), *explanations(rows, "block server"), sep="\n")
         taking = sum(row["state"] == "running" for row in rows)
         stuck = "" if taking >= self._copies else ", so nothing can be written"
-        print(
+        tell(
             f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self._copies}{stuck}"
         )
         if any(row["state"] == "full" for row in rows):
-            print(f"to make room, remove files and run: qunfs contents gc {where}")
+            tell(f"to make room, remove files and run: qunfs contents gc {where}")
         for client in self._loaded.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self._use(client)) or quota:
-                print(f"{client.name} stores about {size(use)}{quota}")
-        print(_scrub_line(self._scrub) if self._scrub else f"no scrub is known; run: qunfs contents scrub {where}")
+                tell(f"{client.name} stores about {size(use)}{quota}")
+        tell(_scrub_line(self._scrub) if self._scrub else f"no scrub is known; run: qunfs contents scrub {where}")
 
     def tell_of_mounts(self) -> None:
         """For people."""
@@ -123,13 +130,13 @@ class ContentsStatus:
                 f"qunfs {mount['version']}, since {_date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
             )
             doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
-            print(f"{_name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
+            tell(f"{_name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
         if self._unread:
-            print("mounts of other machines may be missing here: too few replicas answered in time")
+            tell("mounts of other machines may be missing here: too few replicas answered in time")
 
 
 def _cells(row: dict[str, Any]) -> list[int | str]:
-    figures = (row["blocks"], size(row["bytes"]), size(row["free"])) if "blocks" in row else ("-",) * 3
+    figures = (f"{row['blocks']:,}", size(row["bytes"]), size(row["free"])) if "blocks" in row else ("-",) * 3
     return [row["server"], row["address"], row["state"], *figures]
 
 

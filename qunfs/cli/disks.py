@@ -12,9 +12,14 @@ if TYPE_CHECKING:
 _FULL: Final = [room.name.lower() for room in Room if room is not Room.ENOUGH]
 
 
+def is_full(row: Mapping[str, Any]) -> bool:
+    """Whether a replica says that it lacks room."""
+    return row.get("room") in _FULL
+
+
 def full_disks(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> list[str]:
     """A line when there are such replicas."""
-    full = [row["server"] for row in rows if row.get("room") in _FULL]
+    full = [row["server"] for row in rows if is_full(row)]
     if not full:
         return []
     others = [row["server"] for row in rows if row["state"] == "running" and row["server"] not in full]

@@ -21,6 +21,7 @@ OPTION_TYPES: Final = {
     "async_updates": bool,
     "nodeleg": bool,
     "cache_mb": int,
+    "metrics": str,
     "soft": bool,
     "timeo": int,
     "nonempty": bool,
@@ -78,6 +79,10 @@ def _unknown(name: str, known: Sequence[str]) -> LocalError:
 
 
 def _value_of(name: str, value: str | None) -> float | bool:
+    if name == "metrics":
+        from qunfs.metrics.address import parse
+
+        return bool(parse(value or ""))
     kind = OPTION_TYPES[name]
     if kind is bool:
         if value is not None:

@@ -90,6 +90,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     import qunfs.fuse_client.request_loop
     from qunfs.blocks.cache import DISK_BYTES
     from qunfs.cli.block_access import block_access
+    from qunfs.cli.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
     from qunfs.driver.holder import HoldingClient
     from qunfs.objects import REGISTRY
@@ -127,6 +128,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
             core.yield_to(_fuse_descriptor())
             if blocks is not None:
                 blocks.yield_to(_fuse_descriptor())
+            nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
             nursery.start_soon(_try_mountpoint, request, core, announce)
 
         def give_up(task: trio.lowlevel.Task) -> bool:
@@ -157,7 +159,10 @@ async def _keep_record(
     record = mounts.MountRecord(
         os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
     )
-    await keep_record(request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks)
+    metrics = request.options.get("metrics")
+    await keep_record(
+        request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks, metrics
+    )
 
 
 async def _try_mountpoint(request: MountRequest, core: "QuClient", announce: Announce) -> None:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -47,6 +47,7 @@ def nfs(
         typer.Option(min=1.0, max=3600.0, metavar="SECONDS", help="How long locks can be reclaimed after a restart."),
     ] = 45.0,
     wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    metrics: MetricsAddress = None,
 ) -> None:
     """Serve a cluster over NFS.
 
@@ -81,4 +82,6 @@ def nfs(
     name = loaded.client(client).name
     folder = loaded.contents_directory(name) if contents is None else absolute(contents)
     exported = Exports(given) if loaded.client(client).rights == "rw" else Exports(given).read_only()
-    serve(NfsRequest(loaded, name, folder, wait, host, port, exported, standby, not nodeleg, portmapper, grace))
+    serve(
+        NfsRequest(loaded, name, folder, wait, host, port, exported, standby, not nodeleg, portmapper, grace, metrics)
+    )

@@ -62,6 +62,7 @@ class NfsRequest:
     delegations: bool
     portmapper: str | None
     grace_seconds: float
+    metrics: str | None = None
 
 
 def serve(request: NfsRequest) -> None:
@@ -142,6 +143,7 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
                 core,
                 lambda: replace(record, nfs_clients=server.connections.clients()),
                 blocks,
+                request.metrics,
             )
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)

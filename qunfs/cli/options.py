@@ -1,10 +1,13 @@
 """Arguments and options that several commands share."""
 
+import math
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
 import typer
+
+from qunfs.protocol.model.errors import LocalError
 
 
 class Durability(StrEnum):
@@ -30,5 +33,34 @@ ClientName = Annotated[
     str | None,
     typer.Option(
         "--client", metavar="NAME", help="Client to appear as; by default the first whose keys this machine has."
+    ),
+]
+
+
+def finite(seconds: float) -> float:
+    """Refuses "nan" and "inf", which pass for numbers."""
+    if not math.isfinite(seconds):
+        raise typer.BadParameter("give a number of seconds")
+    return seconds
+
+
+def _metrics_address(text: str | None) -> str | None:
+    if text is not None:
+        from qunfs.metrics.address import parse
+
+        try:
+            parse(text)
+        except LocalError as error:
+            raise typer.BadParameter(str(error)) from error
+    return text
+
+
+MetricsAddress = Annotated[
+    str | None,
+    typer.Option(
+        "--metrics",
+        metavar="[HOST:]PORT",
+        callback=_metrics_address,
+        help="Serve /metrics for Prometheus there; on 127.0.0.1 unless a host is given.",
     ),
 ]

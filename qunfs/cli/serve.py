@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 
 
 def serve(
@@ -16,6 +16,7 @@ def serve(
         bool, typer.Option("--accept-loss", help="Start although a power cut may have undone the newest operations.")
     ] = False,
     listen: ListenOption = None,
+    metrics: MetricsAddress = None,
 ) -> None:
     """Run one replica.
 
@@ -34,4 +35,4 @@ def serve(
     from qunfs.cli.serve_process import ServeRequest, be_replica
 
     listen_on(listen)
-    sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss)))
+    sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss, metrics)))

@@ -1,6 +1,7 @@
 """The process of one block server.  Replicas start it, with directory, server, durability and their own number."""
 
 import signal
+import socket
 import sys
 
 from qunfs import cluster
@@ -10,15 +11,16 @@ from qunfs.cli.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import LocalError
 
 
-def main(directory: str, server: str, durability: str, parent: str) -> int | str:
-    """The exit code, or what went wrong."""
+def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:
+    """The exit code, or what went wrong.  ``asked``: its figures are asked for on standard input."""
     supervisor.end_with(int(parent))
     for number in (signal.SIGINT, signal.SIGHUP):  # a terminal means the replica
         signal.signal(number, signal.SIG_IGN)
     dump_on_signal()
     log_to_standard_error()
+    line = socket.socket(fileno=0) if asked else None
     try:
-        return process.run(cluster.load(directory), int(server), durability == "sync")
+        return process.run(cluster.load(directory), int(server), durability == "sync", line=line)
     except LocalError as error:
         return f"block server {server} stops: {error}"
 

@@ -2,6 +2,7 @@
 
 import logging
 import os
+import socket
 import threading
 import time
 from collections.abc import Sequence
@@ -15,6 +16,7 @@ from qunfs.cli.output import log_to_standard_error
 if TYPE_CHECKING:
     from qunfs.block_server.supervisor import Supervisor
     from qunfs.cluster import Cluster
+    from qunfs.metrics.replica import ReplicaMetrics
 
 _LOOK_S: Final = 0.1
 _BLOCKS_AWAITED_S: Final = 30.0
@@ -28,6 +30,7 @@ class ServeRequest:
     server: int
     durability: Literal["sync", "async"] = "sync"
     accept_loss: bool = False
+    metrics: str | None = None
 
 
 def read_back(words: Sequence[str]) -> ServeRequest | None:
@@ -54,15 +57,15 @@ def _is_number(word: str) -> bool:
 class _Blocks:
     """The block server beside a replica, from the moment that the cluster has replicated contents."""
 
-    def __init__(self, request: ServeRequest) -> None:
-        self._request = request
+    def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
+        self._request, self._line = request, line
         self._supervisor: Supervisor | None = None
 
     def follow(self, cluster: "Cluster") -> None:
         if cluster.replicates_contents and self._supervisor is None:
             from qunfs.block_server.supervisor import Supervisor
 
-            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability)
+            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability, self._line)
 
     def stop(self) -> None:
         if self._supervisor is not None:
@@ -85,6 +88,14 @@ def _tell_when_ready(cluster: "Cluster", server: int) -> None:
     notifying.tell_ready(f"server {server} listens")
 
 
+def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
+    if request.metrics is None:
+        return None
+    from qunfs.metrics.replica import ReplicaMetrics
+
+    return ReplicaMetrics(cluster, request.server, request.metrics)
+
+
 def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
     from qunfs import cluster, processes, whereabouts
@@ -101,7 +112,8 @@ def be_replica(request: ServeRequest) -> int:
             logging.getLogger("qunfs.server").warning("%s", warning)
         if notifying.is_awaited():
             threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
-        blocks = _Blocks(request)
+        metrics = _metrics(loaded, request)
+        blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
         try:
             blocks.follow(loaded)
             return service.run(
@@ -110,6 +122,7 @@ def be_replica(request: ServeRequest) -> int:
                 durability=request.durability,
                 accept_loss=request.accept_loss,
                 on_reload=blocks.follow,
+                on_service=metrics.follow if metrics else None,
             )
         finally:
             blocks.stop()

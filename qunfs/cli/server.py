@@ -7,7 +7,6 @@ import typer
 
 from qunfs.cli.members import await_clients, directory_and, require_others, take_over, tell_others
 from qunfs.cli.output import say
-from qunfs.cli.rebuild import tell_of_blocks
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -108,7 +107,8 @@ def replace(
         say(f"what the old one had stored is in {aside}; remove that when the new one works")
     _spread(loaded, server)
     _tell_its_machine(loaded, server)
-    tell_of_blocks(loaded)
+    if loaded.replicates_contents:
+        say(f"then give it its blocks again: qunfs rebuild {shlex.quote(str(loaded.directory))} --server {server}")
 
 
 def _server(first: str, second: str | None) -> tuple["Path", int]:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.cli.screen import wrapped
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 
 if TYPE_CHECKING:
@@ -85,8 +86,18 @@ def _findings_untrusted(value: object, n: int) -> Iterator[Finding]:
             yield Finding(server, known[name], False, times, first, last, "")
 
 
+def accusations(found: Sequence[Suspect]) -> Iterator[str]:
+    """The suspects for people, in lines that fit the screen."""
+    for suspect in found:
+        verdict = "proof of a lie" if suspect["proof"] else "under suspicion"
+        first, last = _clock(suspect["first"]), _clock(suspect["last"])
+        yield f"replica {suspect['server']}: {verdict}, since {first}, last {last}"
+        yield from wrapped(suspect["text"], "  ")
+        yield from wrapped(f"told by {suspect['told_by']}", "  ")
+
+
 def table(found: Sequence[Suspect]) -> "Table":
-    """The suspects for people."""
+    """The same as a wide table."""
     from rich.table import Table
     from rich.text import Text
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 from qunfs.cli.output import Status, counted, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -22,12 +22,13 @@ def up(
         bool, typer.Option("--accept-loss", help="Start replicas whose newest operations a power cut may have undone.")
     ] = False,
     listen: ListenOption = None,
+    metrics: MetricsAddress = None,
 ) -> None:
     """Start a cluster's replicas.
 
     It starts those whose directory DIR/servers/I this machine has, which are all unless the cluster is on several
     machines, and returns when each one listens.  Replicas that run are left alone, so it also brings back those that
-    died.  Their logs are in DIR/log.
+    died.  Their logs are in DIR/log.  With --metrics, replica I of those that it starts takes PORT+I.
 
     A replica whose data is gone learns it from the others.  It is not started while too many others do the same.
 
@@ -61,6 +62,7 @@ def up(
             status.show(f"{len(started)} of {len(missing)} replicas listen")
 
     arguments = ["--durability", durability.value, *(["--accept-loss"] if accept_loss else [])]
+    arguments += ["--metrics", metrics.removesuffix("+") + "+"] if metrics else []
     try:
         lost = start(loaded, missing, arguments, on_listening)
     finally:

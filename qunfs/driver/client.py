@@ -3,14 +3,15 @@
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 
 from qunfs.cluster import Cluster
 from qunfs.driver.base import Driver
+from qunfs.driver.observing import Observed, Observer, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
@@ -38,6 +39,7 @@ class QuClient(Driver[Client]):
         uniform = random.SystemRandom().random
         client = self._machine(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
+        self.observers: Final[list[Observer]] = []
 
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
@@ -45,6 +47,8 @@ class QuClient(Driver[Client]):
         Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
         """
         self._client.wall_ns = WALL.now()
+        if self.observers and calls:
+            return cast("list[Answer]", await self._observed("query", calls))
         answers: list[Answer] = await self._finish(self._client.submit_query(calls, time.monotonic()))
         return answers
 
@@ -56,8 +60,28 @@ class QuClient(Driver[Client]):
         A cancelled update may or may not take effect.
         """
         self._client.wall_ns = WALL.now()
+        if self.observers:
+            return cast(bytes, await self._observed("update", [call]))
         answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
         return answer
+
+    async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
+        """Run an operation, and tell the observers how it went."""
+        client, began, before = self._client, time.monotonic(), self._answered_locally()
+        ticket = client.submit_query(calls, began) if kind == "query" else client.submit_update(calls[0], began)
+        is_local = self._answered_locally() > before
+        try:
+            outcome = await self._finish(ticket)
+        except BaseException as error:
+            outcome = error
+            raise
+        finally:
+            tell(self.observers, Observed(kind, calls, outcome, time.monotonic() - began, is_local))
+        return outcome
+
+    def _answered_locally(self) -> int:
+        counters = self._client.counters
+        return counters.get("queries answered here", 0) + counters.get("updates gathered", 0)
 
     async def server_status(self, server: int, timeout_s: float = 2.0) -> dict[str, Any] | None:
         """What a server says of itself, None when it does not answer in time.

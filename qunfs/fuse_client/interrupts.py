@@ -61,6 +61,12 @@ _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
 """Those under way that are interruptible, by the task that handles each."""
 
 
+def requester() -> int:
+    """The thread that the current task works for; 0 if the kernel has named none."""
+    request = _requests.get(trio.lowlevel.current_task())
+    return 0 if request is None else request.thread
+
+
 class interruptible:
     """For ``with``: what this task does now is for a thread, and may be given up when that is killed or time is up."""
 

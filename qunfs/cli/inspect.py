@@ -1,0 +1,66 @@
+"""``qunfs inspect``: one object as each replica has it."""
+
+import json
+import os
+import re
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.options import ClientName
+
+
+def inspect(
+    where: Annotated[
+        Path, typer.Argument(parser=Path, metavar="PATH|DIR", help="A path in a mount, or the directory of a cluster.")
+    ],
+    what: Annotated[
+        str | None,
+        typer.Argument(metavar="[/PATH|ID]", help="Behind DIR: a path from the root, or an id from a log or ls -i."),
+    ] = None,
+    client: ClientName = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the table.")] = False,
+) -> None:
+    """Show an object's histories on all replicas.
+
+    It puts them side by side, classifies each record, and says what a client would do next and why.  It repairs
+    nothing and needs no quorum.  Symbolic links within the file system are not followed.
+
+    \b
+    Example:
+      qunfs inspect m/letters
+      qunfs inspect c /letters
+      qunfs inspect c 1
+
+    Exit codes: 0 shown, 1 not found or no replica answers (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.cli.asking import with_client
+    from qunfs.cli.inspect_asking import look_at
+    from qunfs.cli.inspect_view import describe, lines
+    from qunfs.cli.which_mount import cluster_of, mount_of
+
+    target: int | bytes
+    if what is None:
+        mountpoint, below = mount_of(where, "without a mount: qunfs inspect DIR /PATH, or: qunfs inspect DIR ID")
+        loaded, its_client = cluster_of(mountpoint)
+        target, client = os.fsencode(below), client or its_client
+    else:
+        target, loaded = _target(what), cluster.load(where)
+    sight = with_client(loaded, client, lambda core: look_at(core, loaded.client(client), target))
+    told = describe(loaded.quorums, sight)
+    print(json.dumps(told, indent=2) if as_json else "\n".join(lines(told)))
+
+
+def _target(text: str) -> int | bytes:
+    """Logs have ids as 16 hexadecimal digits; as inode numbers they are 1, or have 19 decimal ones."""
+    if re.fullmatch(r"(0x[0-9a-f]+|[0-9a-f]{16})", text.lower()):
+        obj = int(text, 16)
+    elif re.fullmatch(r"[0-9]{1,30}", text):
+        obj = int(text)
+    else:
+        return os.fsencode(text)
+    if not 0 < obj < 1 << 63:
+        raise typer.BadParameter(f"{text} is no id; for a file of that name, write /{text}")
+    return obj

@@ -1,0 +1,107 @@
+"""Asking each replica by itself about an object.  An ordinary query would repair what is to be looked at."""
+
+import os
+from collections import defaultdict
+from typing import NamedTuple
+
+import trio
+
+from qunfs.cli.asking import ANSWER_SECONDS_MAX, credentials_of
+from qunfs.cli.causes import cause_of
+from qunfs.cli.output import ways_out
+from qunfs.cli.screen import plain
+from qunfs.cluster import Client
+from qunfs.driver.client import QuClient
+from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
+from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.packing import pack
+
+
+class Sight(NamedTuple):
+    """What the replicas say of an object, each of which may lie."""
+
+    obj: int
+    histories: dict[int, ReplicaHistory]
+    answers: dict[int, bytes]
+    """Its attributes at the newest version of each; empty outside the namespace."""
+    silent: dict[int, str]
+    """Why there is no history of the others."""
+
+
+async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
+    """An object by id or by path.  Raises LocalError."""
+    asker = _Asker(core, client)
+    obj = target if isinstance(target, int) else await asker.resolve(target)
+    results = await asker.ask(obj, "attr.getattr" if is_valid(obj) else None)
+    histories = {s: shown for s, one in sorted(results.items()) if (shown := one.histories[0].history) is not None}
+    why = core.why_unreached()
+    silent = {s: cause_of(why.get(s)) for s in range(core.cluster.n) if s not in results}
+    silent |= dict.fromkeys(results.keys() - histories.keys(), "withholds its history")
+    return Sight(obj, histories, {server: results[server].answer for server in histories}, silent)
+
+
+class _Asker:
+    """Waits for a silent replica once, however long the path is."""
+
+    def __init__(self, core: QuClient, client: Client) -> None:
+        self._core, self._credentials = core, credentials_of(client)
+        self._servers = [server for server in range(core.cluster.n) if server not in core.why_unreached()]
+
+    async def ask(self, obj: int, method: str | None, argument: object = None) -> dict[int, QueryResult]:
+        wire = Operation((obj,), (type_of(obj),), method, 1, pack(argument), self._credentials).wire if method else b""
+        results: dict[int, QueryResult] = {}
+
+        async def ask_one(server: int) -> None:
+            reply = await self._core.ask(server, Query((QueryItem((obj,), (b"",), wire),)), ANSWER_SECONDS_MAX)
+            if isinstance(reply, QueryReply) and reply.results and reply.results[0].histories:
+                results[server] = reply.results[0]
+
+        async with trio.open_nursery() as nursery:
+            for server in self._servers:
+                nursery.start_soon(ask_one, server)
+        if not results:
+            raise LocalError(f"no replica answers; {ways_out(self._core.cluster.directory)}")
+        self._servers = list(results)
+        return results
+
+    async def resolve(self, path: bytes) -> int:
+        obj, walked = ROOT, ""
+        for name in filter(None, path.split(b"/")):
+            if not is_directory(obj):
+                raise LocalError(f"{walked}: not a directory (symbolic links are not followed)")
+            walked += f"/{plain(os.fsdecode(name))}"
+            obj = self._bound(walked, await self.ask(obj, "dir.find", name[: NAME_MAX + 1]))
+        return obj
+
+    def _bound(self, path: str, results: dict[int, QueryResult]) -> int:
+        """What most replicas have under a name, if they are more than can lie."""
+        votes: defaultdict[int | str, int] = defaultdict(int)
+        for server, result in results.items():
+            votes[_found_in(result.answer)] |= 1 << server
+        found = max(votes, key=lambda vote: (votes[vote].bit_count(), isinstance(vote, int)))
+        if not self._core.cluster.quorums.exceeds_malevolent(votes[found]):
+            raise LocalError(f"{path}: too few replicas agree on what that is; inspect its directory, or give an id")
+        if isinstance(found, str):
+            raise LocalError(f"{path}: {found}")
+        return found
+
+
+def _found_in(answer: bytes) -> int | str:
+    """The id in one replica's answer to a lookup, or why there is none."""
+    try:
+        reply = parse_answer(answer)
+        if reply.status is nfsstat3.NFS3ERR_NOENT:
+            return "no such file or directory"
+        if not reply.ok:
+            return f"the lookup fails with {reply.status.name}"
+        if type(obj := reply.result[0]) is int and is_valid(obj):
+            return obj
+    except (ValueError, TypeError, LookupError):
+        pass
+    return "the replicas refuse the lookup; try another --client"

@@ -1,0 +1,155 @@
+"""What histories mean, by the protocol's own rules, and how ``qunfs inspect`` shows that."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from qunfs.cli.inspect_asking import Sight
+from qunfs.cli.screen import named, width, wrapped
+from qunfs.objects.ids import is_directory, is_valid
+from qunfs.protocol.client.query_rule import newest_established
+from qunfs.protocol.client.server_choice import Trust
+from qunfs.protocol.model.classify import Proof, classify, proven
+from qunfs.protocol.model.history import ZERO, Candidate, Kind, ObjectHistorySet
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+
+Told = dict[str, Any]
+_LEGEND: Final = "x holds it, . does not, ? silent; a timestamp is time.client.digest"
+
+
+def describe(quorums: QuorumSystem, sight: Sight) -> Told:
+    """Everything that is shown, as JSON has it."""
+    obj, histories = sight.obj, sight.histories
+    everything = ObjectHistorySet.of(obj, histories, mask_of(list(histories)))
+    proof = proven(quorums, [everything])
+    newest = newest_established(quorums, obj, histories, (), DEFAULT_LIMITS.views_tried_max)
+    records = sorted(everything.orders().items(), key=lambda held: held[0].lt, reverse=True)
+    return {
+        "id": f"{obj:016x}",
+        "type": "other" if not is_valid(obj) else "directory" if is_directory(obj) else "file",
+        "preferred_quorum": servers_of(next(quorums.views_within(_order(quorums, obj), 1))),
+        "records": [_record(obj, one, held) | _standing(quorums, one, held, proof, newest) for one, held in records],
+        "replicas": [{"server": server, **_state(quorums, sight, server, newest)} for server in range(quorums.n)],
+        "established": None if newest is None else str(newest.src),
+        "next": _next_step(quorums, sight, proof),
+    }
+
+
+def _order(quorums: QuorumSystem, obj: int) -> list[int]:
+    """In which a new client asks."""
+    return list(Trust(quorums, lambda: 0).preference(obj).to_ask)
+
+
+def _record(obj: int, record: Candidate, holders: int) -> Told:
+    return {
+        "timestamp": str(record.lt),
+        "kind": record.kind.name,
+        "conditioned_on": None if record == ZERO else str(record.conditioned_on(obj)),
+        "other_objects": [f"{other:016x}" for other in record.objects if other != obj],
+        "held_by": servers_of(holders),
+    }
+
+
+def _standing(quorums: QuorumSystem, record: Candidate, holders: int, proof: Proof, newest: Candidate | None) -> Told:
+    held = f"held by {holders.bit_count()} of {quorums.n}"
+    if newest is not None and record.lt < newest.src:
+        name, reason = "superseded", "a later version is established"
+    elif quorums.contains_quorum(holders):
+        name, reason = "complete", f"{held}, a quorum"
+    elif record == ZERO:
+        name, reason = "proven", "every object begins with it"
+    elif record.kind is not Kind.BARRIER and proof.of_version(record):
+        name, reason = "proven", f"{held}, but other records show that its version is established"
+    elif quorums.contains_repairable(holders):
+        name, reason = "repairable", f"{held}: no quorum, but enough that it may be established"
+    elif quorums.exceeds_malevolent(holders):
+        name, reason = "incomplete", f"{held}: under way, or it has lost to another"
+    else:
+        name, reason = "incomplete", f"{held}: under way, abandoned, or made up by a liar"
+    return {"class": name, "reason": reason}
+
+
+def _state(quorums: QuorumSystem, sight: Sight, server: int, newest: Candidate | None) -> Told:
+    history = sight.histories.get(server)
+    if history is None:
+        state, reason = "silent", sight.silent[server]
+    elif _is_contradicted(quorums, sight, server):
+        state, reason = "contradicted", "other attributes for the same version: a lie, or damage"
+    elif newest is None:
+        state, reason = "answering", "no version is known to be the newest"
+    elif history.head.src < newest.src:
+        state, reason = "behind", "normal outside the preferred quorum, or after an absence"
+    elif history.latest.src > newest.src:
+        state, reason = "ahead", "with a record that is later than the established version"
+    else:
+        state, reason = "current", "at the established version"
+    return {"state": state, "reason": reason}
+
+
+def _is_contradicted(quorums: QuorumSystem, sight: Sight, server: int) -> bool:
+    """Whether more replicas than can lie answer otherwise at the same version.  A refusal has no answer."""
+    version, answer = sight.histories[server].head.src, sight.answers[server]
+    alike = [other for other, history in sight.histories.items() if history.head.src == version]
+    against = [other for other in alike if sight.answers[other] not in (answer, b"")]
+    return bool(answer) and quorums.exceeds_malevolent(mask_of(against))
+
+
+def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
+    """The classification of the first quorum that answers, in the order of preference."""
+    order = [server for server in _order(quorums, sight.obj) if server in sight.histories]
+    if lacking := quorums.lacking(mask_of(order)):
+        return {"kind": None, "view": [], "reason": f"a quorum needs {lacking} more of the replicas"}
+    view = next(quorums.views_within(order, 1))
+    kind, source, _, latest = classify(quorums, ObjectHistorySet.of(sight.obj, sight.histories, view), proof)
+    reasons = {
+        Kind.METHOD: f"the latest record, {latest}, is complete, so an update can build on it",
+        Kind.COPY: f"the barrier {latest} is complete, so version {source.src} can be carried past it",
+        Kind.BARRIER: f"the latest record, {latest}, is not complete; unless a client can complete it or find a quorum "
+        f"without it, a barrier stops the contenders and a copy carries version {source.src} on",
+    }
+    return {"kind": kind.name, "view": servers_of(view), "reason": reasons[kind]}
+
+
+def lines(told: Told) -> Iterator[str]:
+    """For people."""
+    noun = "object" if told["type"] == "other" else told["type"]
+    yield from wrapped(f"{noun} {told['id']}; preferred quorum: {named('replica', told['preferred_quorum'])}")
+    yield from ("", *_table(told), *wrapped(_LEGEND), "")
+    for sentence in _findings(told):
+        yield from wrapped(sentence)
+    yield ""
+    version, step = told["established"], told["next"]
+    yield from wrapped(f"a query reads version {version}" if version else "these histories do not settle a query")
+    yield from wrapped(f"classification: {step['kind']}, by {named('replica', step['view'])}" if step["kind"] else "")
+    yield from wrapped(step["reason"], "  ")
+
+
+def _table(told: Told) -> Iterator[str]:
+    """A row for each record and a column for each replica; in several parts where there are many."""
+    records = told["records"]
+    rows = [("record", "kind", "builds on", "class")]
+    rows += [(one["timestamp"], one["kind"], one["conditioned_on"] or "-", one["class"]) for one in records]
+    sizes = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    head, *fronts = ["  ".join(map(str.ljust, row, sizes)) for row in rows]
+    at_once = max(1, (width() - len(head)) // 3)
+    for first in range(0, len(told["replicas"]), at_once):
+        some = told["replicas"][first : first + at_once]
+        yield head + "".join(f"{replica['server']:3}" for replica in some)
+        for front, record in zip(fronts, records, strict=True):
+            yield front + "".join(f"  {_mark(record, replica)}" for replica in some)
+
+
+def _mark(record: Told, replica: Told) -> str:
+    return "?" if replica["state"] == "silent" else "x" if replica["server"] in record["held_by"] else "."
+
+
+def _findings(told: Told) -> Iterator[str]:
+    for record in told["records"]:
+        if record["class"] != "superseded":
+            others = f"; also on {', '.join(record['other_objects'])}" if record["other_objects"] else ""
+            yield f"{record['timestamp']} is {record['class']}: {record['reason']}{others}"
+    alike: dict[str, list[int]] = {}
+    for replica in told["replicas"]:
+        alike.setdefault(f"{replica['state']} ({replica['reason']})", []).append(replica["server"])
+    for state, servers in alike.items():
+        yield f"{named('replica', servers)}: {state}"

@@ -1,0 +1,36 @@
+"""``qunfs top``: what replicas and mounts do, live."""
+
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.options import ClientName, ClusterDirectory, finite
+
+
+def top(
+    directory: ClusterDirectory,
+    client: ClientName = None,
+    delay: Annotated[
+        float, typer.Option("-d", "--delay", min=0.1, callback=finite, metavar="SECONDS", help="Time between pictures.")
+    ] = 2.0,
+    iterations: Annotated[
+        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Print N pictures and end.")
+    ] = None,
+) -> None:
+    """Watch replicas and mounts work.
+
+    It shows what each replica, and each mount of this machine, does per second.  On a terminal the picture is drawn
+    anew until q is pressed.  With -n, or into a pipe, one picture follows the other.
+
+    \b
+    Example:
+      qunfs top c
+      qunfs top c -n 1 -d 10
+
+    Exit codes: 0 ended, 1 could not ask (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.cli.asking import with_client
+    from qunfs.cli.top_view import watch
+
+    with_client(cluster.load(directory), client, lambda core: watch(core, delay, iterations))

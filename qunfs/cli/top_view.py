@@ -1,0 +1,134 @@
+"""The pictures of ``qunfs top``: the differences between two looks at the counters."""
+
+import contextlib
+import itertools
+import os
+import sys
+import termios
+import time
+import tty
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+import trio
+from rich.console import Console
+from rich.control import Control
+from rich.text import Text
+
+from qunfs import mounts
+from qunfs.cli.asking import ask_all
+from qunfs.cli.disks import is_full
+from qunfs.cli.learners import is_learning
+from qunfs.cli.replica_rows import FIGURES, Row, headline, replica_rows
+from qunfs.cli.screen import columns, wrapped
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+
+_Rates = Mapping[str, tuple[Sequence[str], float]]
+"""By column: the counters that it adds up, and its unit."""
+_OF_REPLICAS: Final[_Rates] = {
+    **{name.removeprefix("object "): (keys, 1) for name, keys in FIGURES.items()},
+    "cpu%": (["cpu_s"], 0.01),
+    "fsyncs": (["fsyncs"], 1),
+    "kB": (["wire_bytes"], 1000),
+}
+_OF_MOUNTS: Final[_Rates] = {
+    "updates": (["updates"], 1),
+    "queries": (["queries"], 1),
+    "local": (["queries answered here", "updates gathered"], 1),
+    "retries": (["retries"], 1),
+    "kB": (["wire_bytes"], 1000),
+    "block kB": (["block_wire_bytes"], 1000),
+}
+
+
+class _Look(NamedTuple):
+    at: float
+    rows: list[Row]
+    records: dict[int, mounts.MountRecord]
+
+
+async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
+    """Show so many pictures, or go on until q is pressed."""
+    console = Console()
+    if iterations or not sys.stdout.isatty() or console.is_dumb_terminal:
+        await _show(core, delay_s, iterations, lambda picture: print(picture, end="\n\n", flush=True))
+        return
+    with console.screen() as screen:
+        screen.update(Text("asking the replicas; q quits"))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_show, core, delay_s, None, lambda picture: _draw(console, screen.update, picture))
+            await _wait_for_q()
+            nursery.cancel_scope.cancel()
+
+
+def _draw(console: Console, update: Callable[[Text], None], picture: str) -> None:
+    lines = picture.splitlines()
+    hidden = len(lines) - console.height + 1
+    foot = f"{hidden} more lines need a higher window; q quits" if hidden > 0 else "q quits"
+    console.control(Control.home())
+    update(Text("\n".join([*lines[: console.height - 1], foot])))
+
+
+async def _wait_for_q() -> None:
+    if not os.isatty(0):
+        await trio.sleep_forever()
+    before = termios.tcgetattr(0)
+    try:
+        tty.setcbreak(0, termios.TCSANOW)
+        while True:
+            await trio.lowlevel.wait_readable(0)
+            if os.read(0, 1) in (b"q", b"Q", b""):
+                return
+    finally:
+        with contextlib.suppress(termios.error):  # the terminal is gone
+            termios.tcsetattr(0, termios.TCSANOW, before)
+
+
+async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Callable[[str], None]) -> None:
+    before = await _look(core)
+    for _ in itertools.islice(itertools.count(), iterations):
+        await trio.sleep_until(before.at + delay_s)
+        now = await _look(core)
+        show("\n".join(_picture(core.cluster, before, now)))
+        before = now
+
+
+async def _look(core: QuClient) -> _Look:
+    at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
+    return _Look(at, replica_rows(core.cluster, await ask_all(core), core.why_unreached()), records)
+
+
+def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
+    seconds = now.at - before.at
+    yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(loaded, now.rows)}; figures are per second")
+    yield ""
+    rows = [_replica(old, new, seconds) for old, new in zip(before.rows, now.rows, strict=True)]
+    yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
+    if not now.records:
+        return
+    yield ""
+    earlier = {pid: record.statistics for pid, record in before.records.items()}
+    rows = [
+        [r.mountpoint, *_rates(_OF_MOUNTS, earlier.get(r.pid), r.statistics, seconds)] for r in now.records.values()
+    ]
+    yield from columns(["mount", *_OF_MOUNTS], rows, texts=1, needed=1 + len(_OF_MOUNTS))
+    for record in now.records.values():
+        if record.waiting:
+            yield from wrapped(f"{record.mountpoint}: {record.waiting}")
+
+
+def _replica(old: Row, new: Row, seconds: float) -> list[Any]:
+    state = new["cause"] or ("learning" if is_learning(new) else "disk full" if is_full(new) else "running")
+    has_run_on = 0 < old.get("uptime_s", 0) < new.get("uptime_s", 0)
+    return [new["server"], state, *_rates(_OF_REPLICAS, old if has_run_on else None, new, seconds)]
+
+
+def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any], seconds: float) -> Iterator[str]:
+    for keys, unit in wanted.values():
+        rate = -1 if old is None else (_sum(new, keys) - _sum(old, keys)) / seconds / unit
+        yield f"{rate:,.0f}" if 0 <= rate < 1e9 else "-"
+
+
+def _sum(counters: Mapping[str, Any], keys: Sequence[str]) -> float:
+    return sum(value for key in keys if isinstance(value := counters.get(key), int | float))

@@ -1,0 +1,36 @@
+"""``qunfs trace``: the operations that a program causes."""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+
+def trace(
+    path: Annotated[Path, typer.Argument(parser=Path, metavar="PATH", help="A mount point, or any path in the mount.")],
+    command: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")],
+    summary: Annotated[bool, typer.Option("-c", "--summary", help="Print only the totals.")] = False,
+    everyone: Annotated[bool, typer.Option("--all", help="Show the operations of other programs too.")] = False,
+    output: Annotated[
+        Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write there instead of to standard error.")
+    ] = None,
+) -> None:
+    """Show the operations that a program causes.
+
+    It runs the command and prints each query and update that the mount makes for it and its children, then the totals.
+    What a cache answers causes no operation.  Run it as the user who has mounted.
+
+    \b
+    Example:
+      qunfs trace m -- mkdir m/letters
+      qunfs trace m -c -- git -C m/project status
+
+    Exit codes: 0 or whatever else the command ends with; 1 could not trace (one line says why), 2 wrong usage, 126 the
+    command cannot be run, 127 it is not found.
+    """
+    from qunfs.cli.trace_view import run
+    from qunfs.cli.which_mount import mount_of
+
+    mountpoint, _ = mount_of(path, "see: findmnt -t fuse.qunfs")
+    sys.exit(run(mountpoint, command, output, everyone=everyone, only_totals=summary))

@@ -1,0 +1,119 @@
+"""The tracer's side of ``qunfs trace``: run the command, and print what the mount tells meanwhile."""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, TextIO
+
+from qunfs import mounts
+from qunfs.cli.output import counted, say
+from qunfs.cli.screen import columns, plain
+from qunfs.cli.which_mount import trace_address
+from qunfs.net.local import is_trusted
+from qunfs.protocol.model.errors import LocalError
+
+_GREETING_S: Final = 30.0
+_AFTERMATH_S: Final = 0.2
+"""The kernel closes a program's files, and a mount sends what it has gathered, a moment after the program's end."""
+_LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
+
+
+def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
+    """The exit code, as a shell would give it.  Raises LocalError."""
+    with (
+        _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
+        mount.makefile() as told,
+        _opened(output) as out,
+    ):
+        try:
+            child = subprocess.Popen(command, close_fds=False)
+        except OSError as error:
+            say(f"qunfs: {plain(command[0])}: {error.strerror}")
+            return 127 if isinstance(error, FileNotFoundError) else 126
+        signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))  # it gets its own
+        signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
+        waiter = threading.Thread(target=_hang_up_after, args=(child, mount), daemon=True)
+        waiter.start()
+        try:
+            for line in _lines(told, only_totals):
+                print(line, file=out, flush=True)
+        finally:
+            waiter.join()
+    return child.returncode if child.returncode >= 0 else 128 - child.returncode
+
+
+def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
+    """Returns when the mount has begun to trace."""
+    for pid in mounts.daemons_of(mountpoint):
+        mount = socket.socket(socket.AF_UNIX)
+        with contextlib.suppress(OSError):
+            mount.settimeout(_GREETING_S)
+            mount.connect(trace_address(mountpoint, pid))
+            mount.sendall(str(ancestor).encode())
+            if is_trusted(mount) and mount.recv(1, socket.MSG_PEEK):
+                mount.settimeout(None)
+                return mount
+        mount.close()
+    raise LocalError(f"{mountpoint}: its process does not answer; be the user who has mounted it, or mount it anew")
+
+
+@contextlib.contextmanager
+def _opened(output: Path | None) -> Iterator[TextIO]:
+    if output is None:
+        yield sys.stderr
+        return
+    try:
+        with output.open("w", encoding="utf-8") as file:
+            yield file
+    except OSError as error:
+        raise LocalError(f"{output}: {error.strerror}; choose another file") from error
+
+
+def _hang_up_after(child: subprocess.Popen[bytes], mount: socket.socket) -> None:
+    child.wait()
+    time.sleep(_AFTERMATH_S)
+    with contextlib.suppress(OSError):
+        mount.shutdown(socket.SHUT_WR)
+
+
+def _lines(told: Iterable[str], only_totals: bool) -> Iterator[str]:
+    sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    totals: Counter[str] | None = None
+    if not only_totals:
+        yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
+    for event in (json.loads(line) for line in told if line.endswith("\n")):
+        if "totals" in event:
+            totals = Counter(event["totals"])
+        elif event:
+            sums[event["method"]].update(calls=1, local=int(event["local"]), seconds=event["seconds"])
+            if not only_totals:
+                yield _line(event)
+    by_time = sorted(sums.items(), key=lambda item: -item[1]["seconds"])
+    rows = [(method, of["calls"], of["local"], f"{of['seconds'] * 1000:.2f}") for method, of in by_time]
+    yield from ("", *columns(("method", "calls", "local", "ms"), rows, texts=1, needed=4))
+    yield from ["the mount has ended before the command"] if totals is None else _totals(totals)
+
+
+def _line(event: dict[str, Any]) -> str:
+    words = [plain(event[key]) for key in ("program", "kind", "method", "result")]
+    return _LINE.format(*words, f"{event['seconds'] * 1000:.2f}", "local" * event["local"], plain(event["on"]))
+
+
+def _totals(totals: Counter[str]) -> Iterator[str]:
+    work = f"{counted(totals['round_trips'], 'round trip')}, {counted(totals['repairs'], 'repair')}"
+    if totals["blocks_put"] or totals["blocks_got"]:
+        work += f", {counted(totals['blocks_put'], 'block')} written, {totals['blocks_got']} read"
+    yield f"the whole mount meanwhile: {work}"
+    if totals["of others"]:
+        yield f"left out: {counted(totals['of others'], 'operation')} of other programs (--all shows them)"
+    if totals["dropped"]:
+        yield f"lost: {counted(totals['dropped'], 'operation')}, because the output was too slow (try -c or -o)"

@@ -1,0 +1,120 @@
+# Alert rules for Prometheus.  They expect the jobs qunfs-replicas and qunfs-mounts (docs/monitoring.md).
+groups:
+  - name: qunfs
+    rules:
+      - alert: QunfsReplicaDown
+        expr: up{job="qunfs-replicas"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The replica at {{ $labels.instance }} does not answer.
+          description: Run qunfs status, which says why. Stop no other server meanwhile.
+
+      - alert: QunfsTooManyFaults
+        expr: >-
+          sum by (filesystem) (qunfs_replica_ready)
+          < max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
+          or max(up{job="qunfs-replicas"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: More replicas are out than the cluster is built to tolerate.
+          description: Run qunfs status, which says for which replicas operations wait.
+
+      - alert: QunfsReplicaLearning
+        expr: qunfs_replica_ready == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.server }} is still learning its data from the others.
+          description: Watch it with qunfs rebuild. Stop no other server meanwhile.
+
+      - alert: QunfsDiskFull
+        expr: qunfs_replica_disk_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Replica {{ $labels.server }} has no room for new objects.
+          description: Free space on its disk.
+
+      - alert: QunfsDataDamaged
+        expr: qunfs_replica_damaged_objects > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.server }} has damaged data.
+          description: Check its disk, then run qunfs rebuild with --from-nothing.
+
+      - alert: QunfsClockOff
+        expr: abs(qunfs_replica_clock_seconds - timestamp(qunfs_replica_clock_seconds)) > 30
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of replica {{ $labels.server }} is off.
+          description: Set it. At ten minutes the replica refuses updates.
+
+      - alert: QunfsOlderConfiguration
+        expr: >-
+          qunfs_replica_config_version
+          < on (filesystem) group_left () max by (filesystem) (qunfs_replica_config_version)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.server }} goes by an older cluster.toml.
+          description: Bring it the newest file and run qunfs reload.
+
+      - alert: QunfsBlockServerDown
+        expr: qunfs_blocks_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Block server {{ $labels.server }} does not answer.
+          description: See the log of its replica. When it is back, run qunfs contents scrub.
+
+      - alert: QunfsBlocksNearlyFull
+        expr: qunfs_blocks_free_bytes <= 0.1 * qunfs_blocks_capacity_bytes
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Block server {{ $labels.server }} has less than a tenth of its disk left.
+          description: Remove files and run qunfs contents gc, or add space.
+
+      - alert: QunfsMountDown
+        expr: up{job="qunfs-mounts"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The mount or NFS server at {{ $labels.instance }} does not answer.
+          description: Run qunfs status on its machine, and see its log.
+
+      - alert: QunfsMountWaiting
+        expr: qunfs_client_waiting == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Operations wait at {{ $labels.mount }} of {{ $labels.client }}.
+          description: Run qunfs status on its machine, which says for what.
+
+      - alert: QunfsReplicaUnreached
+        expr: qunfs_client_reaches == 0 and on (filesystem, server) qunfs_replica_ready == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.server }} runs, but {{ $labels.mount }} of {{ $labels.client }} does not reach it.
+          description: Run qunfs status on the machine of the mount, which says why.
+
+      - alert: QunfsUpdatesRefused
+        expr: increase(qunfs_client_refused_updates_total[1h]) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Replicas refused updates that {{ $labels.mount }} of {{ $labels.client }} had acknowledged.
+          description: See the log of the mount.
+
+      - alert: QunfsServerLies
+        expr: max by (filesystem, server) (qunfs_client_evidence) == 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A mount has proof that server {{ $labels.server }} lies.
+          description: See the evidence in qunfs status, then run qunfs server replace.

@@ -1,0 +1,20 @@
+"""Where metrics are served, as people write it."""
+
+import re
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError
+
+_ADDRESS: Final = re.compile(r"(?:\[([0-9A-Za-z:.%]+)\]:|([0-9A-Za-z._-]+):)?([0-9]{1,5})(\+?)")
+_PORT_MAX: Final = 65535
+
+
+def parse(text: str, server: int = 0) -> tuple[str, int]:
+    """Host and port of ``[HOST:]PORT``; a ``+`` behind it adds the number of the replica.  Raises LocalError."""
+    if match := _ADDRESS.fullmatch(text):
+        port = int(match[3])
+        if port and match[4]:
+            port += server
+        if port <= _PORT_MAX:
+            return match[1] or match[2] or "127.0.0.1", port
+    raise LocalError(f"{text!r} is no address for metrics: give PORT or HOST:PORT, such as 9470 or 0.0.0.0:9470")

@@ -1,0 +1,71 @@
+"""The metrics of a mount or an NFS server."""
+
+import os
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from prometheus_client import Histogram, Metric
+
+from qunfs.driver.client import QuClient
+from qunfs.driver.observing import Observed
+from qunfs.metrics import address, page
+from qunfs.mounts import MountRecord
+
+_STALE_S: Final = 15.0
+"""The record is renewed every second, unless the process hangs."""
+_BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
+_FIGURES: Final[page.Table] = {
+    "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
+    "retries_total": ("retries", "Updates tried again."),
+    "repairs_total": ("repairs", "Repairs of objects."),
+    "refused_updates_total": ("updates refused", "Updates acknowledged with -o async and then refused by replicas."),
+    "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
+    "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),
+    "blocks_written_total": ("blocks_put", "Blocks stored."),
+    "blocks_read_total": ("blocks_got", "Blocks fetched."),
+}
+
+
+class ClientMetrics:
+    """Serves the page from the moment it is made, from the latest record."""
+
+    def __init__(self, core: QuClient, record: MountRecord, where: str) -> None:
+        self._servers = range(core.cluster.n)
+        mount = os.fsencode(record.mountpoint).decode(errors="backslashreplace")
+        self._make = page.Families("qunfs_client", core.cluster.identity, client=record.client, mount=mount)
+        labels, about = self._make.labels, "How long operations took."
+        self._seconds = Histogram(
+            "qunfs_client_operation_seconds", about, [*labels, "kind"], registry=None, buckets=_BUCKETS_S
+        )
+        self._kinds = {kind: self._seconds.labels(**labels, kind=kind) for kind in ("query", "update")}
+        self.note(record)
+        if page.serve(*address.parse(where), self._collect):
+            core.observers.append(self._observe)
+
+    def note(self, record: MountRecord) -> None:
+        """Show this from now on."""
+        self._record, self._noted = record, time.monotonic()
+
+    def _observe(self, operation: Observed) -> None:
+        self._kinds[operation.kind].observe(operation.seconds)
+
+    def _collect(self) -> Iterator[Metric]:
+        if time.monotonic() - self._noted > _STALE_S:
+            raise page.NoFigures
+        record, make = self._record, self._make
+        yield from make.of(_FIGURES, record.statistics)
+        yield from self._seconds.collect()
+        yield make.one("waiting", "1 while an operation has waited for seconds.", record.waiting is not None)
+        yield make.one("config_version", "The version of cluster.toml in use.", record.file_version)
+        reached = {server: server not in record.unreached for server in self._servers}
+        yield make.by("server", "reaches", "1 if it is connected to the replica.", reached)
+        evidence = dict.fromkeys(self._servers, 0)
+        for suspect in record.suspects:
+            evidence[suspect["server"]] = max(evidence[suspect["server"]], 2 if suspect["proof"] else 1)
+        yield make.by("server", "evidence", "Against the server: 0 nothing, 1 suspicion, 2 proof of a lie.", evidence)
+        if record.nfs_clients is None:
+            yield make.one("open_files", "Files that programs have open.", record.statistics.get("open files", 0))
+        else:
+            connections = sum(one["connections"] for one in record.nfs_clients)
+            yield make.one("nfs_connections", "Connections of NFS clients.", connections)

@@ -1,0 +1,73 @@
+"""The metrics of a replica and of the block server beside it."""
+
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client import Metric
+
+from qunfs.cluster import Cluster
+from qunfs.figures import Line, answer
+from qunfs.metrics import address, page
+
+if TYPE_CHECKING:
+    from qunfs.server.service import Service
+
+_REPLICA: Final[page.Table] = {
+    "queries_total": ("queries", "Queries answered."),
+    "outdated_requests_total": ("fails", "Requests turned down because a later one had been accepted."),
+    "object_syncs_total": ("syncs", "Versions fetched from other replicas."),
+    "fsyncs_total": ("fsyncs", "Waits for the disk."),
+    "network_bytes_total": ("wire_bytes", "Bytes sent and received."),
+    "strangers_refused_total": ("strangers_refused", "Callers that showed no key of the cluster."),
+    "connections": ("connections", "Open connections."),
+    "damaged_objects": ("damaged_objects", "Objects whose stored data is damaged."),
+    "config_version": ("file_version", "The version of cluster.toml in use."),
+}
+_BLOCKS: Final[page.Table] = {
+    "stored": ("blocks", "Blocks on the disk."),
+    "stored_bytes": ("bytes", "Disk space of the blocks."),
+    "free_bytes": ("free", "Room for more blocks, without the reserve."),
+    "capacity_bytes": ("total", "The size of the disk, without the reserve."),
+}
+
+
+class ReplicaMetrics:
+    """Serves the page from the moment it is made; the block server is to answer on ``blocks``."""
+
+    def __init__(self, cluster: Cluster, server: int, where: str) -> None:
+        self._line, self.blocks = Line(), Line()
+        self._service: Service | None = None
+        self._of_replica = page.Families("qunfs_replica", cluster.identity, server=str(server))
+        self._of_blocks = page.Families("qunfs_blocks", cluster.identity, server=str(server))
+        page.serve(*address.parse(where, server), self._collect)
+
+    def follow(self, service: "Service") -> None:
+        """Ask this service from now on."""
+        self._service = service
+        service.add_reader(self._line.far_end.fileno(), partial(answer, self._line.far_end, service.status))
+
+    def _collect(self) -> Iterator[Metric]:
+        told, make = self._line.ask(), self._of_replica
+        if told is None or self._service is None:
+            raise page.NoFigures
+        cluster = self._service.cluster
+        yield from make.of(_REPLICA, told)
+        yield make.one("updates_total", "Updates run.", told.get("method", 0) + told.get("answered", 0))
+        repairs = {kind: told.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
+        yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
+        yield make.one("ready", "1 unless it is starting or learning its data from the others.", "stage" not in told)
+        yield make.one("disk_full", "1 while it lacks room for new objects.", told["room"] != "enough")
+        yield make.one("clock_seconds", "The time by its clock.", time.time_ns() / 1e9)
+        yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)
+        yield make.one("faults_tolerated", "Replicas that may fail, whichever they are: t.", cluster.t)
+        if cluster.replicates_contents:
+            yield from self._collect_blocks()
+
+    def _collect_blocks(self) -> Iterator[Metric]:
+        told, make = self.blocks.ask(), self._of_blocks
+        yield make.one("up", "1 if the block server answers.", told is not None)
+        if told is not None:
+            yield from make.of(_BLOCKS, told)
+            yield make.by("kind", "requests_total", "Requests served.", told["requests"])
