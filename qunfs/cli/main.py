@@ -1,28 +1,19 @@
 """The program ``qunfs``: one module per command, each of which imports what it runs only when it runs."""
 
 import contextlib
-import errno
 import logging
 import os
 import sys
 from collections.abc import Iterator, Sequence
 
+from qunfs.cli.output import in_words
 from qunfs.cli.streams import accept_any_text, flush_output
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
+from qunfs.cli.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import QunfsError
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
-
-_REMEDIES = {
-    errno.EACCES: "run this as the owner of the files, or have them given to this user (chown -R)",
-    errno.EPERM: "run this as the owner of the files, or as root",
-    errno.ENOENT: "check the path",
-    errno.ENOSPC: "make room there",
-    errno.EROFS: "choose a place that can be written to",
-    errno.EMFILE: "allow more (ulimit -n)",
-    errno.ENOTCONN: "if a mount has lost its process, end it with: qunfs umount",
-}
 
 
 def run(words: Sequence[str]) -> None:
@@ -72,7 +63,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
         if os.environ.get("QUNFS_TRACEBACK") or not all(isinstance(error, QunfsError | OSError) for error in errors):
             raise
         if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
-            print(f"{program}: {_in_words(errors[0])}", file=sys.stderr)
+            print(f"{program}: {in_words(errors[0])}", file=sys.stderr)
         sys.exit(exit_code)
 
 
@@ -82,15 +73,9 @@ def _leaves(error: BaseException) -> list[BaseException]:
     return [error]
 
 
-def _in_words(error: BaseException) -> str:
-    if not isinstance(error, OSError) or error.errno is None:
-        return str(error)
-    where = "" if error.filename is None else f"{error.filename}: "
-    return f"{where}{error.strerror}; {_REMEDIES.get(error.errno, 'QUNFS_TRACEBACK=1 shows where')}"
-
-
 def main() -> None:
     """Run the command line."""
+    dump_on_signal()
     with plain_errors("qunfs", EXIT_FAILED):
         run(sys.argv[1:])
 

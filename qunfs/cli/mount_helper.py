@@ -88,7 +88,7 @@ def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[
     if "remount" in given:
         raise LocalError("-o remount: a mount keeps its options; unmount it and mount it again")
     given.pop("async", None)
-    flags = {name: given.pop(name) or "" for name in _FLAGS if name in given}
+    flags: dict[str, str] = {name: given.pop(name) or "" for name in _FLAGS if name in given}
     for name, value in flags.items():
         if not value:
             raise LocalError(f"-o {name}: needs a value; write {name}=VALUE")

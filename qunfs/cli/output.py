@@ -1,5 +1,6 @@
 """How commands speak: results to standard output, progress and errors to standard error."""
 
+import errno
 import shlex
 import sys
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,24 @@ if TYPE_CHECKING:
 
 PLAIN_WIDTH: Final = 132
 """Columns of tables that go to a file or a pipe, which would otherwise be cut to 80."""
+
+_REMEDIES: Final = {
+    errno.EACCES: "run this as the owner of the files, or have them given to this user (chown -R)",
+    errno.EPERM: "run this as the owner of the files, or as root",
+    errno.ENOENT: "check the path",
+    errno.ENOSPC: "make room there",
+    errno.EROFS: "choose a place that can be written to",
+    errno.EMFILE: "allow more (ulimit -n)",
+    errno.ENOTCONN: "if a mount has lost its process, end it with: qunfs umount",
+}
+
+
+def in_words(error: BaseException) -> str:
+    """An error for the user; one of the system gets its remedy, if we know one."""
+    if not isinstance(error, OSError) or error.errno not in _REMEDIES:
+        return str(error)
+    where = "" if error.filename is None else f"{error.filename}: "
+    return f"{where}{error.strerror}; {_REMEDIES[error.errno]}"
 
 
 def say(text: str) -> None:

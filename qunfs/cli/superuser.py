@@ -5,7 +5,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from qunfs.cli.output import Status, say, ways_out
+from qunfs.cli.output import Status, in_words, say, ways_out
 
 if TYPE_CHECKING:
     from qunfs.cluster import Client, Cluster
@@ -137,7 +137,7 @@ def not_done(error: BaseException, failed: int) -> int:
         say("interrupted")
         return EXIT_INTERRUPTED
     if isinstance(inner, QunfsError | OSError | sqlite3.Error):
-        say(f"qunfs: {inner}")
+        say(f"qunfs: {in_words(inner)}")
     else:
         traceback.print_exception(error)
     return failed

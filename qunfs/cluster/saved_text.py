@@ -20,8 +20,10 @@ def decoded(saved: bytes) -> str:
 
 
 def parsed(saved: bytes) -> dict[str, Any]:
-    """Only what is not TOML as it stands is tidied.  Raises TOMLDecodeError."""
+    """Only what is not TOML as it stands is tidied.  Raises ValueError."""
     text = decoded(saved)
+    if not text.strip():
+        raise ValueError("it is empty")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError:

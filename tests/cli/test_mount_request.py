@@ -29,7 +29,7 @@ def test_options_are_typed() -> None:
 @pytest.mark.parametrize(
     "given",
     [{"attr_timeout": None}, {"attr_timeout": "-1"}, {"attr_timeout": "nan"}, {"attr_timeout": "x"},
-     {"entry_timeout": "1e9"}, {"allow_other": "yes"}, {"noatime": None}],
+     {"entry_timeout": "1e9"}, {"allow_other": "yes"}, {"nosuch": None}],
 )  # fmt: skip
 def test_wrong_options_are_named(given: dict[str, str | None]) -> None:
     with pytest.raises(LocalError, match=f"^-o {next(iter(given))}"):
@@ -56,8 +56,8 @@ def test_the_serving_process_understands_what_it_is_asked_for(
     for other in (words[:-2], words[:-1], ["-f", *words], [*words, "-f"], [*words[:-1], "x"], [*words[:3], *words[4:]]):
         assert read_back(other) is None
     assert read_back([*words[:6], "x", *words[6:]]) is None
-    with pytest.raises(LocalError, match="-o noatime: unknown"):
-        read_back([*words[:6], "-o", "noatime", *words[-3:]])
+    with pytest.raises(LocalError, match="-o nosuch: unknown"):
+        read_back([*words[:6], "-o", "nosuch", *words[-3:]])
 
 
 def test_a_mount_point_that_is_a_file_is_called_one(made: Cluster, tmp_path: Path) -> None:
