@@ -36,6 +36,7 @@ COMMANDS = [
         "dump",
         "load",
         "bundle",
+        "deploy",
         "demo",
         "bench",
     ),

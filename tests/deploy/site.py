@@ -1,0 +1,78 @@
+"""Machines on a bridge, inside namespaces that reach nothing else and take all with them when they end."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+PATIENCE_S = 240
+DOCS = Path(__file__).parents[2] / "docs"
+_PATH = f"{Path(__file__).with_name('stand_ins')}:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
+_ENVIRONMENT = {**os.environ, "PATH": _PATH}
+_PRIVATE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+_FIRST = """
+mount -t tmpfs -o mode=755 none /run
+mkdir /run/overlay
+mount -t overlay -o lowerdir=/etc:/srv none /run/overlay
+ip link add lan up type bridge
+ip link add type veth
+echo ready
+exec cat
+"""
+
+
+class Site:
+    def __init__(self, holder: int) -> None:
+        spaces = f"/proc/{holder}/ns"
+        self._enter = ["nsenter", f"--net={spaces}/net", f"--mount={spaces}/mnt", f"--pid={spaces}/pid_for_children"]
+
+    def add(self, machine: str, address: str) -> None:
+        done = self._run("new-machine", machine, address)
+        assert done.returncode == 0, done.stdout
+
+    def attempt(self, machine: str, script: str) -> subprocess.CompletedProcess[str]:
+        return self._run("ssh", machine, script)
+
+    def run(self, machine: str, script: str) -> str:
+        done = self.attempt(machine, script)
+        assert done.returncode == 0, f"{machine}# {script}\n{done.stdout}"
+        return done.stdout
+
+    def _run(self, *words: str) -> subprocess.CompletedProcess[str]:
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        return subprocess.run([*self._enter, *words], env=_ENVIRONMENT, text=True, timeout=PATIENCE_S, **streams)
+
+
+@contextmanager
+def private_site() -> Iterator[Site]:
+    if missing := [name for name in ("unshare", "nsenter", "setpriv", "ip") if not shutil.which(name, path=_PATH)]:
+        pytest.skip(f"needs {', '.join(missing)}")
+    if Path(__file__).parts[1] in ("srv", "mnt", "run"):
+        pytest.skip("the machines' own folders would cover this checkout")
+    streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen([*_PRIVATE, "sh", "-ec", _FIRST], env=_ENVIRONMENT, text=True, **streams) as holder:
+        if (said := holder.stdout.readline()) != "ready\n":
+            pytest.skip(f"needs root, namespaces, overlayfs, a bridge and veth: {said}")
+        yield Site(holder.pid)
+
+
+def until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + PATIENCE_S
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.2)
+
+
+def commands_under(heading: str) -> str:
+    """The first block of shell commands in a section of the page on deploying."""
+    return re.search(rf"\n## {heading}\n.*?```sh\n(.*?)```", (DOCS / "deploying.md").read_text(), re.DOTALL)[1]
+
+
+needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")

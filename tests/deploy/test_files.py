@@ -1,0 +1,121 @@
+"""What "qunfs deploy" writes for a machine, and what it refuses."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from qunfs import cluster
+from qunfs.cli.deploy import Kind, deploy
+from qunfs.protocol.model.errors import LocalError
+
+LOGGER = """
+import logging, sys
+from qunfs.cli.output import log_to_standard_error
+log_to_standard_error()
+for line in sys.stdin:
+    logging.info("%s", line.strip())
+    print(flush=True)
+"""
+
+
+@pytest.fixture
+def made(tmp_path: Path) -> Path:
+    return cluster.create(tmp_path / "my cluster", contents="replicated").directory
+
+
+def tool(name: str, *words: str | Path) -> str:
+    program = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") or pytest.skip(f"needs {name}")
+    done = subprocess.run([program, *words], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
+
+
+def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:
+    (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
+    deploy(Kind.SYSTEMD, made, tmp_path / "units")
+    units = sorted((tmp_path / "units").iterdir())
+    assert len(units) == 6
+    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[-1].read_text()
+    assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
+    tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
+
+
+def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
+    for _ in range(2):
+        deploy(Kind.SYSTEMD, made, tmp_path)
+    (tmp_path / "qunfs-gc.timer").write_text("mine")
+    with pytest.raises(LocalError, match="--force"):
+        deploy(Kind.SYSTEMD, made, tmp_path)
+    assert (tmp_path / "qunfs-gc.timer").read_text() == "mine"
+    deploy(Kind.SYSTEMD, made, tmp_path, force=True)
+    assert "OnCalendar" in (tmp_path / "qunfs-gc.timer").read_text()
+
+
+@pytest.mark.parametrize("kind", [Kind.COMPOSE, Kind.KUBERNETES])
+def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind: Kind) -> None:
+    with pytest.raises(LocalError, match="qunfs init --servers"):
+        deploy(kind, made, tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+@pytest.mark.parametrize("name", ["50%", "a\nb", 'a"b', "$HOME"])
+def test_a_path_that_would_mean_something_else_is_refused(made: Path, tmp_path: Path, name: str) -> None:
+    with pytest.raises(LocalError, match="cannot stand in these files"):
+        deploy(Kind.SYSTEMD, made.rename(tmp_path / name), tmp_path / "out")
+
+
+def test_prometheus_is_told_of_every_server_and_of_the_jobs_that_the_rules_expect(tmp_path: Path) -> None:
+    made = cluster.create(tmp_path / "c", b=0, t=1, addresses=[(host, 9000) for host in ("a", "b", "c", "fd00::1")])
+    deploy(Kind.MONITORING, made.directory, tmp_path)
+    file = yaml.safe_load((tmp_path / "prometheus.yml").read_text())
+    jobs = {job["job_name"]: job["static_configs"][0]["targets"] for job in file["scrape_configs"]}
+    assert jobs["qunfs-replicas"] == ["a:9470", "b:9471", "c:9472", "[fd00::1]:9473"]
+    assert set(re.findall('job="(.*?)"', (tmp_path / file["rule_files"][0]).read_text())) == set(jobs)
+    assert (tmp_path / "dashboard.json").exists()
+
+
+def logger(log: Path, megabytes: int) -> subprocess.Popen[str]:
+    log.parent.mkdir(exist_ok=True)
+    environment = {**os.environ, "QUNFS_LOG_MB": str(megabytes)}
+    with log.open("a") as file:
+        streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": file}
+        return subprocess.Popen([sys.executable, "-c", LOGGER], env=environment, text=True, **streams)
+
+
+def have_logged(process: subprocess.Popen[str], line: str) -> None:
+    print(line, file=process.stdin, flush=True)
+    assert process.stdout.readline()
+
+
+def test_a_log_that_two_processes_share_stays_bounded_and_keeps_the_newest_lines(made: Path) -> None:
+    with logger(made / "log/server-0.log", 1) as one, logger(made / "log/server-0.log", 1) as other:
+        for number in range(60):
+            have_logged(one if number % 3 else other, f"{number} {'x' * 100_000}")
+    logs = sorted((made / "log").iterdir(), reverse=True)
+    assert [log.suffix for log in logs] == [".3", ".2", ".1", ".log"]
+    assert [int(line.split()[3]) for log in logs for line in log.read_text().splitlines()] == list(range(22, 60))
+
+
+def test_a_log_of_the_operators_own_is_left_alone(made: Path) -> None:
+    with logger(made / "log/mine.log", 1) as process:
+        have_logged(process, "x" * 2_000_000)
+        have_logged(process, "more")
+    assert os.listdir(made / "log") == ["mine.log"]
+
+
+def test_logrotate_needs_to_send_no_signal(made: Path, tmp_path: Path) -> None:
+    deploy(Kind.LOGROTATE, made, tmp_path)
+    with logger(made / "log/mount-m.log", 0) as process:
+        have_logged(process, "before")
+        tool("logrotate", "--force", "--state", tmp_path / "state", tmp_path / "qunfs")
+        have_logged(process, "after")
+    assert [(made / "log" / name).read_text().split()[3:] for name in ("mount-m.log.1", "mount-m.log")] == [
+        ["before"],
+        ["after"],
+    ]

@@ -1,0 +1,53 @@
+"""A new operator types what docs/operations.md shows, on seven machines.  --rewrite-golden renews the page's output."""
+
+import re
+import time
+
+import pytest
+
+from tests.deploy.site import DOCS, PATIENCE_S, Site, needs_fuse
+
+PAGE = DOCS / "operations.md"
+STEP = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
+"""The machine, the command with its further lines, and the output."""
+
+
+def typed(site: Site, machine: str, command: str, shown: str) -> str:
+    """The output.  A check is repeated until it ends as on the page: servers need a moment to find each other."""
+    end = time.monotonic() + PATIENCE_S / 4
+    while True:
+        done = site.attempt(machine, command.replace("\n> ", "\n"))
+        if done.returncode == 0 and exit_in(done.stdout) == exit_in(shown):
+            return done.stdout
+        assert "--check" in command, command + done.stdout
+        assert time.monotonic() < end, command + done.stdout
+        time.sleep(1)
+
+
+def exit_in(output: str) -> list[str]:
+    return re.findall(r"^exit \d+$", output, re.MULTILINE)
+
+
+@needs_fuse
+def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pytest.FixtureRequest) -> None:
+    for server in range(6):
+        site.add(f"server{server}", f"10.0.0.1{server}")
+    outputs = [typed(site, *step) for step in STEP.findall(PAGE.read_text())]
+
+    told = "".join(outputs)
+    assert exit_in(told) == ["exit 1", "exit 2"]
+    assert "server 3 knows everything" in told
+    assert "replica 3: refused" in told
+    assert "replica 4: " in told
+    for server in range(6):
+        assert site.run(f"server{server}", "cd /srv/qunfs; ls */*/key.pem") == f"servers/{server}/key.pem\n"
+    assert "0 with too few copies; 0 files lost" in told
+
+    # Without server 0 every quorum needs the rebuilt one, and another client has nothing cached.
+    site.run("server0", "systemctl stop qunfs-server@0")
+    site.run("admin", "mkdir /mnt/other; qunfs mount /srv/qunfs /mnt/other --client client-2")
+    assert site.run("admin", "cmp /mnt/other/bash /bin/bash; cat /mnt/other/note") == "still here\n"
+    site.run("admin", "qunfs umount /mnt/qunfs; systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049")
+
+    if request.config.getoption("--rewrite-golden"):
+        PAGE.write_text(STEP.sub(lambda step: f"{step[1]}# {step[2]}{outputs.pop(0)}", PAGE.read_text()))
