@@ -67,6 +67,14 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
     draft.replace(path)
 
 
+def record_age(cluster: "Cluster", pid: int) -> float:
+    """Seconds since a mount's record last changed; 0 if it is gone."""
+    try:
+        return time.time() - _record_file(cluster, pid).stat().st_mtime
+    except OSError:
+        return 0.0
+
+
 def remove_record(cluster: "Cluster", pid: int) -> None:
     """Take a mount's record away."""
     _record_file(cluster, pid).unlink(missing_ok=True)

@@ -17,6 +17,7 @@ from rich.text import Text
 
 from qunfs import mounts
 from qunfs.cli.asking import ask_all
+from qunfs.cli.client_process import RECORD_SECONDS
 from qunfs.cli.disks import is_full
 from qunfs.cli.learners import is_learning
 from qunfs.cli.replica_rows import FIGURES, Row, headline, replica_rows
@@ -46,6 +47,7 @@ class _Look(NamedTuple):
     at: float
     rows: list[Row]
     records: dict[int, mounts.MountRecord]
+    recorded_at: dict[int, float]
 
 
 async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
@@ -96,7 +98,8 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
 
 async def _look(core: QuClient) -> _Look:
     at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
-    return _Look(at, replica_rows(core.cluster, await ask_all(core), core.why_unreached()), records)
+    recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
+    return _Look(at, replica_rows(core.cluster, await ask_all(core), core.why_unreached()), records, recorded_at)
 
 
 def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
@@ -108,10 +111,7 @@ def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
     if not now.records:
         return
     yield ""
-    earlier = {pid: record.statistics for pid, record in before.records.items()}
-    rows = [
-        [r.mountpoint, *_rates(_OF_MOUNTS, earlier.get(r.pid), r.statistics, seconds)] for r in now.records.values()
-    ]
+    rows = [_mount(pid, before, now) for pid in now.records]
     yield from columns(["mount", *_OF_MOUNTS], rows, texts=1, needed=1 + len(_OF_MOUNTS))
     for record in now.records.values():
         if record.waiting:
@@ -122,6 +122,13 @@ def _replica(old: Row, new: Row, seconds: float) -> list[Any]:
     state = new["cause"] or ("learning" if is_learning(new) else "disk full" if is_full(new) else "running")
     has_run_on = 0 < old.get("uptime_s", 0) < new.get("uptime_s", 0)
     return [new["server"], state, *_rates(_OF_REPLICAS, old if has_run_on else None, new, seconds)]
+
+
+def _mount(pid: int, before: _Look, now: _Look) -> list[Any]:
+    """A mount publishes its counters at its own pace, so they have their own times."""
+    old, new = before.records.get(pid), now.records[pid]
+    seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))
+    return [new.mountpoint, *_rates(_OF_MOUNTS, old.statistics if old else None, new.statistics, seconds)]
 
 
 def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any], seconds: float) -> Iterator[str]:
