@@ -8,6 +8,7 @@ from typing import Final
 
 from qunfs.cluster import Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
+from qunfs.processes import log_directory
 from qunfs.protocol.model.errors import LocalError
 
 _UPKEEP: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
@@ -36,7 +37,8 @@ def systemd(cluster: Cluster, client: str | None) -> Deployment:
 
 def logrotate(cluster: Cluster) -> Deployment:
     """For the logs of "up" and "mount".  Raises LocalError."""
-    user, group = _owner(cluster)
+    logs = log_directory(cluster)
+    user, group = _owner(logs if logs.exists() else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
     return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
 
@@ -61,7 +63,7 @@ def _values(cluster: Cluster, servers: list[int]) -> dict[str, str]:
         "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
         "program": _program(),
         "local_servers": "".join(f" qunfs-server@{server}.service" for server in servers),
-        "sandbox": filled("systemd/sandbox.part", user=_owner(cluster)[0], private_tmp="no" if needs_tmp else "yes"),
+        "sandbox": filled("systemd/sandbox.part", user=_owner(directory)[0], private_tmp="no" if needs_tmp else "yes"),
     }
 
 
@@ -72,9 +74,9 @@ def _program() -> str:
     return f'"{plain(script)}"' if script.exists() else f'"{plain(python)}" -m qunfs.cli.main'
 
 
-def _owner(cluster: Cluster) -> tuple[str, str]:
-    found = cluster.directory.stat()
+def _owner(directory: Path) -> tuple[str, str]:
+    found = directory.stat()
     try:
         return pwd.getpwuid(found.st_uid).pw_name, grp.getgrgid(found.st_gid).gr_name
     except KeyError:
-        raise LocalError(f"{cluster.directory}: its owner or group has no name here; change them: chown -R") from None
+        raise LocalError(f"{directory}: its owner or group has no name here; change them: chown -R") from None
