@@ -12,7 +12,7 @@ from qunfs.cluster import Client
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
-_FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CHECK)
+_FOR_ALL: Final = (Verb.USAGE, Verb.HAS)
 
 
 def is_keeper(client: Client) -> bool:
@@ -72,8 +72,6 @@ class Answerer:
                 return messages.pack_listing(store.page(names[0] if names else b""))
             case Verb.HAS:
                 yes = set(filter(store.has, names))
-            case Verb.CHECK:
-                yes = {name for name in names if store.get(name) is not None}
             case Verb.CONDEMN:
                 yes = store.condemn(names, request.time_ns)
             case Verb.PARDON:

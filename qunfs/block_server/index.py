@@ -31,10 +31,15 @@ CREATE TRIGGER IF NOT EXISTS deleted AFTER DELETE ON blocks BEGIN
     UPDATE owners SET blocks = blocks - 1, bytes = bytes - {_FOOTPRINT.format("old")} WHERE owner = old.owner;
     UPDATE segments SET blocks = blocks - 1 WHERE segment = old.place / {SEGMENT_BYTES};
 END;
+CREATE TRIGGER IF NOT EXISTS handed_over AFTER UPDATE ON blocks WHEN new.owner != old.owner BEGIN
+    UPDATE owners SET blocks = blocks - 1, bytes = bytes - {_FOOTPRINT.format("old")} WHERE owner = old.owner;
+    INSERT INTO owners VALUES (new.owner, 1, {_FOOTPRINT.format("new")})
+        ON CONFLICT (owner) DO UPDATE SET blocks = blocks + 1, bytes = bytes + excluded.bytes;
+END;
 COMMIT;
 """  # noqa: S608 - of constants
-_SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?)
-    ON CONFLICT (name) DO UPDATE SET put_ns = excluded.put_ns, condemned_ns = excluded.condemned_ns"""
+_SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name)
+    DO UPDATE SET owner = excluded.owner, put_ns = excluded.put_ns, condemned_ns = excluded.condemned_ns"""
 
 
 class Entry(NamedTuple):

@@ -31,13 +31,15 @@ _AHEAD_BYTES: Final = 512 << 10
 _STRIDE_BYTES: Final = 2 << 20
 _SYNC_FILE_RANGE_WRITE: Final = 2
 _OPEN_MAX: Final = 128
+_PASSING: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
+"""Errors that say nothing of a block."""
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class Record(NamedTuple):
-    """Where a block is, how long, and who put it first."""
+    """Where a block is, how long, and whose quota it counts against."""
 
     name: bytes
     place: int
@@ -57,6 +59,7 @@ class Log:
         self._directory, self._secret, self._durable = directory, secret, durable
         self._files: dict[int, int] = {}
         self._unsynced: set[int] = set()
+        self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
         self.end = 0
@@ -67,9 +70,15 @@ class Log:
         self.end = start
         for segment in sorted(int(path.stem, 16) for path in self._directory.glob("[0-9a-f]" * 8 + ".log")):
             if segment >= start // SEGMENT_BYTES:
-                self._unsynced.add(self._file(segment))  # a killed process may have left it to the kernel
+                self.adopt(segment)
                 self.sync()
                 yield from self._scan(segment, max(0, start - segment * SEGMENT_BYTES))
+
+    def adopt(self, segment: int) -> None:
+        """Have the next sync cover what an earlier process wrote there: it may have left that to the kernel."""
+        if segment not in self._adopted:
+            self._unsynced.add(self._file(segment))
+            self._adopted.add(segment)
 
     def append(self, name: bytes, block: bytes | memoryview, owner: int) -> Record:
         """Write one more record."""
@@ -94,11 +103,13 @@ class Log:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def read(self, record: Record) -> bytes | None:
-        """A block; None when it is damaged or cannot be read."""
+        """A block; None when it is damaged."""
         segment, at = divmod(record.place, SEGMENT_BYTES)
         try:
             block = os.pread(self._file(segment), record.size, at + HEADER_BYTES)
-        except OSError:
+        except OSError as error:
+            if error.errno in _PASSING:
+                raise
             return None
         return block if name_of(block) == record.name else None
 

@@ -42,6 +42,11 @@ def may_delete(entry: Entry, before_ns: int) -> bool:
     return 0 < entry.condemned_ns < before_ns
 
 
+def is_charged(entry: Entry | None, owner: int) -> bool:
+    """Whether a put counts against its client's quota.  Who brings another's garbage back pays for it."""
+    return entry is None or (entry.condemned_ns > 0 and entry.record.owner != owner)
+
+
 class BlockStore:
     """For one process at a time.  It stays usable after OSError and sqlite3.OperationalError, and no other error."""
 
@@ -68,13 +73,11 @@ class BlockStore:
         if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
             self._catch_up()
         entry = self._find(name)
-        if entry is not None:
-            if self._log.read(entry.record) is None:
-                self._log.write(entry.record, block)
-            self._recent[name] = Entry(entry.record, self._clock())
-            self._owes_pardon |= bool(entry.condemned_ns)
-        elif quota_bytes is not None and self._bytes[owner] + footprint(len(block)) > quota_bytes:
+        is_over_quota = quota_bytes is not None and self._bytes[owner] + footprint(len(block)) > quota_bytes
+        if is_over_quota and is_charged(entry, owner):
             return Status.OVER_QUOTA
+        if entry is not None:
+            self._put_again(entry, block, owner)
         elif self._room()[0] < footprint(len(block)):
             return Status.FULL
         else:
@@ -110,7 +113,11 @@ class BlockStore:
 
     def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
         """Mark blocks as garbage; which are newly marked."""
-        return self._mark([e for e in self._entries(names) if may_condemn(e, began_ns, self._opened_ns)], self._clock())
+        now, entries = self._clock(), self._entries(names)
+        if now < began_ns:  # the clock was set back: new puts look old, and so would the mark
+            return set()
+        self._forget_the_future(entries, now)
+        return self._mark([entry for entry in entries if may_condemn(entry, began_ns, self._opened_ns)], now)
 
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
         """Take the mark away; which had it."""
@@ -150,6 +157,23 @@ class BlockStore:
         self._recent[record.name] = Entry(record, self._clock())
         self._blocks += 1
         self._bytes[record.owner] += footprint(record.size)
+
+    def _put_again(self, entry: Entry, block: bytes | memoryview, owner: int) -> None:
+        record = entry.record
+        if self._log.read(record) is None:
+            self._log.write(record, block)
+        self._log.adopt(record.place // SEGMENT_BYTES)
+        if is_charged(entry, owner):
+            self._bytes[record.owner] -= footprint(record.size)
+            self._bytes[owner] += footprint(record.size)
+            record = record._replace(owner=owner)
+        self._recent[record.name] = Entry(record, self._clock())
+        self._owes_pardon |= bool(entry.condemned_ns)
+
+    def _forget_the_future(self, entries: list[Entry], now: int) -> None:
+        """Times from a clock that was years ahead would keep garbage for years."""
+        self._opened_ns = min(self._opened_ns, now)
+        self._save([Entry(entry.record, now) for entry in entries if max(entry.put_ns, entry.condemned_ns) > now])
 
     def _entries(self, names: Sequence[bytes]) -> list[Entry]:
         self._catch_up()

@@ -7,7 +7,7 @@ from typing import Any
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import FEW, Dispatcher
 from qunfs.blocks.lanes import Job
-from qunfs.blocks.messages import GET, PUT, QUESTION, Listed, Usage, Verb
+from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Listed, Usage, Verb
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.blocks.placing import preference, usable_room
 from qunfs.cluster import Cluster
@@ -17,7 +17,7 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, OperationGivenUp
 from qunfs.protocol.model.evidence import Finding, Ground
 
-__all__ = ["BlockClient", "Listed", "Usage", "preference"]
+__all__ = ["BlockClient", "Listed", "Usage"]
 
 
 class BlockClient(Driver[Dispatcher]):
@@ -75,9 +75,9 @@ class BlockClient(Driver[Dispatcher]):
         page: list[Listed] = await self._ask(server, Verb.LIST, [after] if after else [])
         return page
 
-    async def has(self, server: int, names: Sequence[bytes], *, checked: bool = False) -> list[bool]:
-        """Whether it has each block: by its index, or ``checked`` by reading it."""
-        return await self._ask_of_each(server, Verb.CHECK if checked else Verb.HAS, names)
+    async def has(self, server: int, names: Sequence[bytes]) -> list[bool]:
+        """Whether it has each block, by its index: a rotten copy counts too."""
+        return await self._ask_of_each(server, Verb.HAS, names)
 
     async def condemn(self, server: int, names: Sequence[bytes], began_ns: int) -> list[bool]:
         """Mark blocks as garbage unless they were put since a time of its clock; whether each is newly marked."""
@@ -93,9 +93,8 @@ class BlockClient(Driver[Dispatcher]):
 
     async def _ask_of_each(self, server: int, verb: Verb, names: Sequence[bytes], time_ns: int = 0) -> list[bool]:
         answers: list[bool] = []
-        step = messages.names_max(verb)
-        for at in range(0, len(names), step):
-            answers += await self._ask(server, verb, names[at : at + step], time_ns)
+        for at in range(0, len(names), NAMES_MAX):
+            answers += await self._ask(server, verb, names[at : at + NAMES_MAX], time_ns)
         return answers
 
     async def _ask(self, server: int, verb: Verb, names: Sequence[bytes] = (), time_ns: int = 0) -> Any:

@@ -29,6 +29,8 @@ _MISSES_MAX: Final = 8
 """Blocks in a row that a server may lack before it is suspected."""
 _DIRECT_S: Final = 15.0
 """How long a server may be quiet when nobody can step in for it."""
+_HOPE_S: Final = 30.0
+"""How long an error is held back for a server that keeps answering, but only older requests."""
 
 
 @dataclass(slots=True)
@@ -134,6 +136,7 @@ class Dispatcher:
         if job.over:
             return
         job.pending.discard(server)
+        job.answered = now
         if status == Status.OK:
             job.taken.add(server)
             job.result = result
@@ -215,17 +218,18 @@ class Dispatcher:
 
     def _has_hope(self, job: Job) -> bool:
         """Whether somebody may yet answer: even a last copy is worth waiting for."""
-        return any(not self._lanes[job.kind][server].is_silent() for server in job.pending)
+        lanes = self._lanes[job.kind]
+        return self._now - job.answered < _HOPE_S and any(not lanes[server].is_silent() for server in job.pending)
 
     def _settle(self, job: Job) -> None:
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
-            self._fail(job, placing.error_of(Status.MISSING))
+            self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
         elif job.kind == PUT and placing.is_refused(self._quorums, len(job.taken), len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_refusal(self._quorums, job.refusals.values())))
 
     def _settle_direct(self, job: Job) -> None:
         (server,) = job.order
-        if job.refusals and job.kind == GET:
+        if job.kind == GET and job.refusals.get(server) == Status.MISSING:
             self._end(job)
         elif job.refusals:
             self._fail(job, placing.error_of(job.refusals[server]))

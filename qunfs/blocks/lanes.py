@@ -29,6 +29,8 @@ class Job:
     """Whether it is for one server, for which no other steps in."""
     ticket: int = 0
     began: float = 0.0
+    answered: float = 0.0
+    """When the last reply to it came."""
     pending: set[int] = field(default_factory=set)
     late: set[int] = field(default_factory=set)
     taken: set[int] = field(default_factory=set)

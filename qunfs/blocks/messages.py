@@ -21,8 +21,6 @@ MORE: Final = 1
 HEAD_BYTES: Final = 2
 NAMES_MAX: Final = 512
 """In one question or one page of a listing: some milliseconds of a server's time."""
-CHECKED_MAX: Final = 16
-"""In a question that has the server read the blocks."""
 LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
 NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
 SOCKET_BYTES: Final = 1 << 20
@@ -50,11 +48,10 @@ class Verb(IntEnum):
 
     USAGE = 0
     HAS = 1
-    CHECK = 2
-    LIST = 3
-    CONDEMN = 4
-    PARDON = 5
-    DELETE = 6
+    LIST = 2
+    CONDEMN = 3
+    PARDON = 4
+    DELETE = 5
 
 
 class Request(NamedTuple):
@@ -76,7 +73,7 @@ class Usage(NamedTuple):
     free: int
     total: int
     clients: dict[int, int]
-    """Bytes by the number of the client that put them first."""
+    """Bytes by the number of the client whose quota they count against."""
 
 
 class Listed(NamedTuple):
@@ -104,15 +101,10 @@ def parse_request_untrusted(payload: bytes) -> Request:
         return Request(kind, detail, [payload[HEAD_BYTES:]])
     start = HEAD_BYTES + _TIME.size
     count, rest = divmod(len(payload) - start, NAME_BYTES)
-    if kind != QUESTION or detail >= len(Verb) or rest or count > names_max(detail):
+    if kind != QUESTION or detail >= len(Verb) or rest or count > NAMES_MAX:
         raise MalformedMessage("no request about blocks")
     names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
     return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
-
-
-def names_max(verb: int) -> int:
-    """How many names a question may have."""
-    return CHECKED_MAX if verb == Verb.CHECK else NAMES_MAX
 
 
 def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:

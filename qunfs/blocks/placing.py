@@ -49,6 +49,11 @@ def believed_refusal(quorums: QuorumSystem, refusals: Iterable[int]) -> int:
     return status if count > quorums.b else Status.FULL
 
 
+def believed_denial(quorums: QuorumSystem, denials: Iterable[int]) -> int:
+    """Why a block cannot be had.  Nobody is told to remove a file whose holders merely cannot read it now."""
+    return Status.DISK_FAILED if Counter(denials)[Status.DISK_FAILED] > quorums.b else Status.MISSING
+
+
 def error_of(status: int) -> OSError:
     """A refusal as programs get it."""
     return OSError(*_ERRORS[status])

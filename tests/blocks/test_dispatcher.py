@@ -13,7 +13,7 @@ from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import Dispatcher
 from qunfs.blocks.lanes import WINDOW, Job
 from qunfs.blocks.messages import GET, PUT, QUESTION, Status, Usage
-from qunfs.blocks.placing import preference, usable_room
+from qunfs.blocks.placing import believed_denial, believed_refusal, preference, usable_room
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
 from tests.blocks.samples import SEEDS, blocks_of
@@ -82,6 +82,8 @@ class World:
     def answer(self, store, fault, request):
         if request.kind == QUESTION or fault == "forbids":
             return Status.FORBIDDEN, b""
+        if fault == "disk":
+            return Status.DISK_FAILED, b""
         (name,) = request.names
         if request.kind == GET:
             block = b"wrong" if fault == "wrong" else None if fault == "none" else store.get(name)
@@ -97,7 +99,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2)])
+@pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2), (3, 4)])
 def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
     world, stored = World(seed, b, t), {}
     faulty = world.rng.sample(world.servers, t)
@@ -155,6 +157,28 @@ def test_a_block_is_gone_only_when_that_is_certain():
     assert world.get(blocks) == list(blocks.values())
     world.faults = {0: "silent", 1: "silent"}
     assert world.get(blocks) == WAITS
+
+
+def test_a_failing_disk_is_no_denial():
+    world = World()
+    world.faults[0] = "disk"
+    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == errno.EIO
+    assert world.run([Job(GET, bytes(32), b"", [1], direct=True)]) == [None]
+
+
+def test_one_liar_does_not_choose_the_error():
+    quorums = threshold(1)
+    assert believed_refusal(quorums, [Status.FORBIDDEN, Status.FULL, Status.OVER_QUOTA]) is Status.FULL
+    assert believed_denial(quorums, [Status.DISK_FAILED, *[Status.MISSING] * 4]) is Status.MISSING
+    assert believed_denial(quorums, [Status.DISK_FAILED, Status.MISSING] * 3) is Status.DISK_FAILED
+
+
+def test_a_liar_with_a_backlog_cannot_hold_an_error_back():
+    world = World()
+    world.faults[0] = "slow"
+    world.put(blocks_of(0, 200, 20))
+    world.faults |= dict.fromkeys(range(1, 6), "full")
+    assert world.put(blocks_of(1, 1)) == errno.ENOSPC
 
 
 def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():

@@ -88,7 +88,7 @@ async def test_collection_is_for_keepers(directory):
         assert [one.name for one in listed if one.condemned_ns] == sorted(names)
         await keeper.pardon(0, names[:1])
         assert sum(await keeper.delete(0, names, 2**62)) == 599
-        assert await keeper.has(0, names[:2], checked=True) == [True, False]
+        assert await keeper.has(0, names[:2]) == [True, False]
         assert await keeper.get_from(0, names[:2]) == [blocks[names[0]], None]
 
 

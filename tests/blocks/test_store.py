@@ -1,22 +1,23 @@
 """A block store on a real disk."""
 
 import contextlib
+import errno
 import itertools
 import os
 import random
-import subprocess
 import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 
-from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, Log, footprint
+from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
 from qunfs.block_server.store import RECENT_MAX, BlockStore
 from qunfs.blocks.messages import Status
 from qunfs.blocks.names import BLOCK_BYTES, name_of
 from qunfs.protocol.model.errors import StorageError
 from tests.blocks.samples import IDENTITY, SEEDS, blocks_of
+from tests.blocks.small_disk import run_on_a_small_disk
 
 now = itertools.count(100).__next__
 
@@ -113,6 +114,60 @@ def test_puts_share_a_sync(tmp_path, monkeypatch, durable):
     assert len(synced) == durable
 
 
+def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_path, monkeypatch):
+    store, blocks, synced = opened(tmp_path), blocks_of(0, 1), []
+    (name,) = fill(store, blocks)
+    store._log.end = SEGMENT_BYTES
+    fill(store, blocks_of(1, 1))
+    store.page(b"")
+    spoil(tmp_path, 100)
+    store.put(name, blocks[name], 1)
+    monkeypatch.setattr(os, "fdatasync", lambda file: synced.append(os.fstat(file).st_ino))
+    fill(opened(tmp_path, store), blocks)
+    assert (tmp_path / "00000000.log").stat().st_ino in synced
+
+
+def test_a_passing_error_is_not_taken_for_damage(tmp_path, monkeypatch):
+    def no_memory_for_blocks(file, size, at, pread=os.pread):
+        if size != HEADER_BYTES:
+            raise OSError(errno.ENOMEM, "no memory")
+        return pread(file, size, at)
+
+    store = opened(tmp_path)
+    (name,) = fill(store, blocks_of(0, 1))
+    monkeypatch.setattr(os, "pread", no_memory_for_blocks)
+    with pytest.raises(OSError, match="no memory"):
+        store.get(name)
+    with pytest.raises(OSError, match="no memory"):  # or the next put would overwrite it
+        opened(tmp_path, store)
+
+
+def test_who_brings_garbage_back_pays_for_it(tmp_path):
+    store, blocks = opened(tmp_path), blocks_of(0, 1)
+    (name,) = fill(store, blocks)
+    assert store.put(name, blocks[name], 2, quota_bytes=0) is Status.OK
+    store.condemn([name], now())
+    assert store.put(name, blocks[name], 2, quota_bytes=0) is Status.OVER_QUOTA
+    assert store.put(name, blocks[name], 2, quota_bytes=PAGE_BYTES) is Status.OK
+    store.commit()
+    assert store.usage().clients == opened(tmp_path, store).usage().clients == {2: PAGE_BYTES}
+
+
+def test_a_clock_that_is_set_back_condemns_nothing(tmp_path):
+    store, began = opened(tmp_path), now() + 10**9
+    assert not store.condemn(fill(store, blocks_of(0, 1)), began)
+
+
+def test_garbage_from_the_future_goes_too(tmp_path):
+    ahead = 10**18
+    store = BlockStore(tmp_path, IDENTITY, clock=lambda: now() + ahead)
+    names = fill(store, blocks_of(0, 2))
+    assert store.condemn(names[:1], now() + ahead)
+    ahead = 0
+    assert not store.condemn(names, now())
+    assert store.condemn(names, now()) == store.delete(names, now()) == set(names)
+
+
 def test_a_start_reads_only_the_tail_unless_the_index_is_lost(tmp_path, monkeypatch):
     store, read, reads = opened(tmp_path), Log.read, []
     names = fill(store, blocks_of(0, RECENT_MAX + 5))
@@ -136,10 +191,7 @@ def test_the_first_format_is_read_and_only_by_its_cluster(tmp_path):
 
 
 def test_room_comes_back_on_a_disk_that_is_full_to_the_last_byte(tmp_path):
-    apart = ["unshare", "--mount", "sh", "-ec", 'mount -n -t tmpfs -o size=96m small "$0"; exec "$@"', tmp_path]
-    if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("a small disk needs a mount namespace")
-    subprocess.run([*apart, sys.executable, "-m", __name__, tmp_path], check=True, cwd=Path(__file__).parents[2])
+    run_on_a_small_disk(__name__, tmp_path, 96)
 
 
 def on_a_small_disk(directory: Path) -> None:

@@ -1,0 +1,38 @@
+"""What a block server answers and when, without sockets."""
+
+import os
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from qunfs import cluster
+from qunfs.block_server.answering import Answerer, may_ask
+from qunfs.block_server.service import BlockService
+from qunfs.block_server.store import BlockStore
+from qunfs.blocks.messages import PUT, QUESTION, Request, Status, Verb
+from qunfs.net.tls import Peer
+from tests.blocks.samples import blocks_of
+
+
+@pytest.fixture
+def made(tmp_path):
+    return cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
+
+
+def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
+    events, ((name, block),) = [], blocks_of(0, 1).items()
+    service = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums))
+    connection = Mock(peer=Peer("client", made.client().index), closed=False, backlog=lambda: 0, send=events.append)
+    monkeypatch.setattr(os, "fdatasync", lambda _: events.append("synced"))
+    service.on_frames([(connection, bytes((PUT, 0)) + name + block)])
+    service.step()
+    service.reactor.close()
+    assert events == ["synced", bytes((PUT, Status.OK))]
+
+
+@pytest.mark.parametrize("limit", [{"rights": "ro"}, {"squash": "root"}, {"uids": (1, 99)}])
+def test_a_limited_client_neither_lists_nor_collects(made, limit):
+    client = replace(made.client(), **limit)
+    assert [verb for verb in Verb if may_ask(client, Request(QUESTION, verb, []))] == [Verb.USAGE, Verb.HAS]
+    assert may_ask(client, Request(PUT, 0, [])) == (client.rights == "rw")
