@@ -116,26 +116,18 @@ def scrub(
     """
     from qunfs import cluster
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import post_scrub, run
-    from qunfs.upkeep.scrubbing import Scrub, Scrubbed
+    from qunfs.cli.contents_work import run_scrub
 
     loaded, name = _replicated(directory, client, changes=not dry_run)
     old = None if source is None else cluster.load(source)
     if old is not None and old.key_fingerprint != loaded.key_fingerprint:
         raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/dump.md)")
-
-    async def work(survey: "Survey", _: "MetadataService") -> Scrubbed:
-        done = await Scrub(survey, quick=quick, dry_run=dry_run).run()
-        if not dry_run:
-            await post_scrub(survey.holders.blocks, name, done, quick)
-        return done
-
-    done = run(loaded, name, wait, work, old)
+    done = run_scrub(loaded, name, wait, quick=quick, dry_run=dry_run, source=old)
     if as_json:
         reports.print_json(done, dry_run=dry_run, lost=[path for _, path in done.lost])
     else:
         reports.tell_scrubbed(done)
-    if done.short or done.lost or done.left_out or any(held.trouble for held in done.servers):
+    if done.short or done.lost or done.troubles():
         raise typer.Exit(EXIT_LEFT)
 
 

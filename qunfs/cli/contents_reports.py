@@ -50,7 +50,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
     """The outcome of scrub."""
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
-    _tell_troubles({held.server: held.trouble for held in done.servers if held.trouble} | done.left_out)
+    _tell_troubles(done.troubles())
     for _, path in done.lost:
         print(f"{path}: cannot be read in full; restore it or remove it")
     if done.local_files:

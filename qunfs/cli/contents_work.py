@@ -109,7 +109,21 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
         nursery.cancel_scope.cancel()
 
 
-async def post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
+def run_scrub(
+    loaded: Cluster, client: str, wait: float, *, quick: bool, dry_run: bool = False, source: Cluster | None = None
+) -> scrubbing.Scrubbed:
+    """Like :func:`run`, for a scrub."""
+
+    async def work(survey: Survey, _: MetadataService) -> scrubbing.Scrubbed:
+        done = await scrubbing.Scrub(survey, quick=quick, dry_run=dry_run).run()
+        if not dry_run:
+            await _post_scrub(survey.holders.blocks, client, done, quick)
+        return done
+
+    return run(loaded, client, wait, work, source)
+
+
+async def _post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
     """Leave the outcome where status finds it."""
     findings, now = blocks.findings(), time.time_ns()
     for held in done.servers:

@@ -39,7 +39,8 @@ def rebuild(
 
     A server whose data is gone does that by itself when it starts; this starts it if it is this machine's and does not
     run, shows how far it is, and returns when it knows everything.  Interrupting it stops only the waiting.  What
-    a client has left half done, so that nobody can say what became of it, is settled on the way.
+    a client has left half done, so that nobody can say what became of it, is settled on the way.  With replicated
+    contents it then gives the server the blocks that it lacks.
 
     It counts as faulty until then.  With --from-nothing it is refused while others are down or learning themselves, if
     the cluster does not stand one more; --force is for machines without a client's keys, which cannot tell.  Look at
@@ -72,6 +73,8 @@ def rebuild(
             f"server {server} runs, and learns what it lacks; how far it is can be seen where a client's keys are: "
             f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
         )
+        if loaded.replicates_contents:
+            say("do run that: only a client can give the server its blocks again")
         return
     progress = Status()
     show = rarely(progress)
@@ -88,13 +91,25 @@ def rebuild(
     if learnt is None:
         raise KeyboardInterrupt
     say(f"server {server} knows everything that it should" + (f": it has learnt {learnt:,} objects" if learnt else ""))
-    tell_of_blocks(loaded)
-
-
-def tell_of_blocks(loaded: "Cluster") -> None:
-    """Servers do not learn blocks from each other: only a client can tell which are in use."""
     if loaded.replicates_contents:
-        say(f"then give it its blocks again: qunfs contents scrub {shlex.quote(str(loaded.directory))} --quick")
+        _fill_blocks(loaded, server, name, wait)
+
+
+def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
+    """Servers do not learn blocks from each other: only a client can tell which are in use.  Raises LocalError."""
+    from qunfs import processes
+    from qunfs.block_server.supervisor import require_running
+    from qunfs.cli.contents_reports import tell_scrubbed
+    from qunfs.cli.contents_work import run_scrub
+
+    if loaded.client(client).quota_bytes is not None:
+        raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
+    if processes.replica_pid(loaded, server) is not None:
+        require_running(loaded, [server])
+    done = run_scrub(loaded, client, wait, quick=True)
+    tell_scrubbed(done)
+    if why := done.troubles().get(server):
+        raise LocalError(f"server {server} may still lack blocks ({why}); see to that, then run this again")
 
 
 def _only(error: BaseException) -> BaseException:

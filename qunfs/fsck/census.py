@@ -114,7 +114,15 @@ class _Stream:
 class Census:
     """The lists of all replicas, held against each other."""
 
-    def __init__(self, replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        replicas: Replicas,
+        quorums: QuorumSystem,
+        on_progress: Callable[[str], None],
+        on_unsettled: Callable[[int], None] | None = None,
+    ) -> None:
+        """``on_unsettled`` gets each object that is there although no quorum lists the same version of it."""
+        self._on_unsettled = on_unsettled
         self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
@@ -187,7 +195,10 @@ class Census:
                 if streams[server].unvouched > UNVOUCHED_MAX:
                     streams[server].stop(f"it listed more than {UNVOUCHED_MAX} objects that no other has")
         self._compare(obj, newest, listings, streams)
-        return is_valid(obj) and self._may_be_there(listings)
+        is_there = is_valid(obj) and self._may_be_there(listings)
+        if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
+            self._on_unsettled(obj)
+        return is_there
 
     def _may_be_there(self, listings: Mapping[int, Listed]) -> bool:
         """Whether more than can lie list an object, and no quorum says that nothing is left of it: a removal that is

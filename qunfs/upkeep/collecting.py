@@ -5,6 +5,7 @@ when a block has stayed condemned for longer than that, no file can come to name
 after this does not find it, it is garbage for good.  All times are those of the server that has the block.
 """
 
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import compress
@@ -12,6 +13,8 @@ from typing import Final
 
 from qunfs.blocks.messages import Listed
 from qunfs.fsck.findings import FINDINGS_MAX
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.upkeep.survey import Survey
 
 _WHENEVER: Final = 1 << 62
@@ -41,15 +44,32 @@ class Collected:
 
 
 async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:
-    """With a grace of 0, what is condemned goes in the same run.  Raises LocalError before it has changed anything."""
+    """With a grace of 0, what is condemned goes in the same run.  Raises LocalError before it has marked anything."""
     holders, inventory = survey.holders, survey.inventory
     sweep = _Sweep(survey, grace_ns, dry_run)
     await holders.each(sweep.read_clock)
     holders.require_enough()
-    await survey.find_blocks()
+    await survey.find_blocks(settle=not dry_run)
+    _require_that_no_node_returns(survey)
     await holders.each(sweep.run)
     damaged = len(inventory.hurt(FINDINGS_MAX))
     return Collected(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out)
+
+
+def _require_that_no_node_returns(survey: Survey) -> None:
+    """A server that is away may have the last copy.  That takes more than t faults, but need not cost the file."""
+    if survey.lacks_nodes and survey.holders.left_out:
+        raise LocalError(
+            f"a file lacks a list of blocks, and block servers are left out ({survey.holders.reasons()}): "
+            "bring them back, or remove the files that this names: qunfs contents scrub --quick --dry-run"
+        )
+
+
+def _require_right_clock(now_ns: int) -> None:
+    """Marks by a clock that is behind, and deletions by one that is ahead, would cut the grace short."""
+    off_ns = abs(now_ns - time.time_ns())
+    if off_ns > DEFAULT_LIMITS.client_time_window_ns:
+        raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: set them right")
 
 
 class _Sweep:
@@ -61,6 +81,7 @@ class _Sweep:
 
     async def read_clock(self, server: int) -> None:
         usage = await self._blocks.usage(server)
+        _require_right_clock(usage.now_ns)
         self._began[server] = usage.now_ns
         self._total += usage.blocks
 
@@ -82,7 +103,7 @@ class _Sweep:
         due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
         if not self._dry_run:
             await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
-            await self._blocks.condemn(server, [one.name for one in garbage if not one.condemned_ns], began)
+            await self._blocks.condemn(server, [one.name for one in garbage if not 0 < one.condemned_ns < began], began)
             due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
         freed = sum(one.size for one in due)
         swept.named += len(named)

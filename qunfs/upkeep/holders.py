@@ -1,5 +1,6 @@
 """All block servers asked at once, doing without those that fail."""
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
@@ -12,8 +13,10 @@ from qunfs.protocol.model.errors import LocalError
 
 READ_TOGETHER: Final = 32
 PATIENCE_S: Final = 60.0
+"""How far a server may fall behind.  Delays add up, so a liar gains nothing by answering each time just in time."""
 _SLOWER_MAX: Final = 4
-"""The last b servers get the patience and so many times what the others took: a liar could go on for ever."""
+"""A server falls behind when it takes so many times as long as all but b, and a round trip more."""
+_ROUND_TRIP_S: Final = 0.25
 
 
 @dataclass(slots=True)
@@ -34,30 +37,52 @@ class Holders:
         self.left_out: Final[dict[int, str]] = {}
         """By server, why it is asked no more."""
         self._source = source
+        self._behind_s = [0.0] * self.quorums.n
 
-    async def each(self, work: Callable[[int], Awaitable[None]]) -> None:
-        """Do something with each server.  One for which that raises OSError is left out from now on."""
-        busy, began = set(range(self.quorums.n)) - self.left_out.keys(), trio.current_time()
+    async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
+        """Do something with each server.  One that raises OSError or falls too far behind is left out from now on.
+
+        ``allowed_s`` is for work that is not shared evenly: what a server may take even if the others take no time.
+        """
+        busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.left_out}
+        began, due = trio.current_time(), math.inf
 
         async def one(server: int) -> None:
-            try:
-                await work(server)
-            except OSError as error:
-                self.left_out[server] = error.strerror or str(error)
-            busy.remove(server)
-            if len(busy) == self.quorums.b:
-                nursery.cancel_scope.deadline = began + PATIENCE_S + _SLOWER_MAX * (trio.current_time() - began)
+            nonlocal due
+            await self._attempt(work, server, busy[server])
+            del busy[server]
+            now = trio.current_time()
+            in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
+            self._behind_s[server] = max(0.0, self._behind_s[server] + now - in_time)
+            if len(busy) <= self.quorums.b:
+                due = in_time
+                for other, scope in busy.items():
+                    scope.deadline = due + self._patience_s(other)
 
         async with trio.open_nursery() as nursery:
             for server in busy:
                 nursery.start_soon(one, server)
-        self.left_out.update(dict.fromkeys(busy, "it took far longer than the others"))
+
+    async def _attempt(self, work: Callable[[int], Awaitable[None]], server: int, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                await work(server)
+        except OSError as error:
+            self.left_out[server] = error.strerror or str(error)
+        if scope.cancelled_caught:
+            self.left_out[server] = "it took far longer than the others"
+
+    def _patience_s(self, server: int) -> float:
+        return PATIENCE_S - self._behind_s[server]
+
+    def reasons(self) -> str:
+        """Who is left out and why, in one line."""
+        return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
 
     def require_enough(self) -> None:
         """Raises LocalError when so many are left out that the others need not know of a block."""
         if not is_gone(self.quorums, self.quorums.n - len(self.left_out)):
-            reasons = "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
-            raise LocalError(f"too few block servers answer ({reasons}); see: qunfs status")
+            raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
 
     async def claims(self, names: Sequence[bytes]) -> list[Copies]:
         """Who says that it has each block."""

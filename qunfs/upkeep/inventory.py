@@ -19,6 +19,7 @@ _SCHEMA: Final = (
     "CREATE INDEX node ON block (depth, name) WHERE depth > 0",
     "CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID",
     "CREATE TABLE local (id INTEGER PRIMARY KEY)",
+    "CREATE TABLE unsettled (id INTEGER PRIMARY KEY)",
 )
 _HURT: Final = """
 WITH RECURSIVE hurt (name, depth) AS (
@@ -45,6 +46,10 @@ class Inventory(Book):
         """A file whose contents are in some client's folder."""
         self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
 
+    def take_unsettled(self, obj: int) -> None:
+        """An object whose last update may be half done."""
+        self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))
+
     def take_blocks(self, names: Iterable[bytes], depth: int, parent: bytes) -> None:
         rows = [(name, depth, parent) for name in set(names) - {HOLE}]
         self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?)", rows)
@@ -57,10 +62,10 @@ class Inventory(Book):
         """A block that is no node, although it may be good data of another file."""
         self._db.execute("INSERT OR IGNORE INTO lost VALUES (?, ?)", (name, depth))
 
-    def ids(self, table: str) -> Iterator[list[int]]:
-        """Pages of the objects that are ``listed``, or ``local``."""
+    def ids(self, table: str, together: int = _IDS_TOGETHER) -> Iterator[list[int]]:
+        """Pages of the objects that are ``listed``, ``local`` or ``unsettled``."""
         after = 0
-        while page := self.rows(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, _IDS_TOGETHER):
+        while page := self.rows(f"SELECT id FROM {table} WHERE id > ? ORDER BY id LIMIT ?", after, together):
             (after,) = page[-1]
             yield [obj for (obj,) in page]
 

@@ -1,11 +1,10 @@
 """Counts the copies of every block that a file names, and makes those that are missing."""
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
-
-import trio
 
 from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX
@@ -18,6 +17,8 @@ WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or
 REGISTER: Final = "contents/scrubbed"
 NOTICE: Final = {"blocks": int, "short": int, "lost_files": int, "quick": bool, "suspects": list}
 """What status is told of the last scrub."""
+_BYTES_PER_S_MIN: Final = 1 << 20
+"""A server that takes copies more slowly falls behind."""
 
 
 @dataclass(slots=True)
@@ -48,6 +49,10 @@ class Scrubbed:
     """Id and path of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
 
+    def troubles(self) -> dict[int, str]:
+        """By server, why it may lack copies."""
+        return {held.server: held.trouble for held in self.servers if held.trouble} | self.left_out
+
 
 class Scrub:
     """``quick``: take the servers' word for a block if all that should have it say so."""
@@ -62,11 +67,8 @@ class Scrub:
         """Raises LocalError when too few servers answer."""
         inventory, done, seen = self._survey.inventory, self._done, 0
         await self._survey.find_blocks()
-        done.files, done.local_files, done.blocks = (
-            inventory.count("root"),
-            inventory.count("local"),
-            inventory.blocks(),
-        )
+        done.files, done.local_files = inventory.count("root"), inventory.count("local")
+        done.blocks = inventory.blocks()
         for page in inventory.names(NAMES_MAX):
             names = await self._doubtful(page) if self._quick else page
             for start in range(0, len(names), READ_TOGETHER):
@@ -145,16 +147,16 @@ class Scrub:
                     shares[server].append(copies)
             if not shares:
                 return
-            async with trio.open_nursery() as nursery:
-                for server, share in shares.items():
-                    nursery.start_soon(self._give, self._done.servers[server], share)
+            size = sum(len(copies.sealed or b"") for share in shares.values() for copies in share)
+            await self._holders.each(partial(self._give, shares), size / _BYTES_PER_S_MIN)
             self._note_liars()
 
-    async def _give(self, held: Held, share: Sequence[Copies]) -> None:
+    async def _give(self, shares: Mapping[int, Sequence[Copies]], server: int) -> None:
+        held, share = self._done.servers[server], shares.get(server, ())
         blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}
         try:
-            await self._holders.blocks.put_to(held.server, blocks)
-            served = await self._holders.blocks.get_from(held.server, list(blocks))
+            await self._holders.blocks.put_to(server, blocks)
+            served = await self._holders.blocks.get_from(server, list(blocks))
         except OSError as error:
             held.trouble = error.strerror or str(error)
             return
@@ -162,15 +164,14 @@ class Scrub:
             if sealed is None:
                 held.trouble = WITHHOLDS
             else:
-                copies.servers.add(held.server)
+                copies.servers.add(server)
                 held.made += 1
 
 
 def add_to_report(report: Report, done: Scrubbed) -> None:
     """Say it in the terms of a check."""
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
-    troubles = {held.server: held.trouble for held in done.servers if held.trouble} | done.left_out
-    report.notes += [f"block server {server} was left out: {why}" for server, why in sorted(troubles.items())]
+    report.notes += [f"block server {server} was left out: {why}" for server, why in sorted(done.troubles().items())]
     for obj, path in done.lost:
         report.faults.append(Fault(Kind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
     if done.mended:

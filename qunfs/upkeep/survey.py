@@ -17,14 +17,16 @@ from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
-from qunfs.objects.ids import ROOT, is_file
+from qunfs.objects.ids import ATTRIBUTES_TYPE, ROOT, is_file
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.packing import pack
 from qunfs.upkeep.holders import READ_TOGETHER, Holders
 from qunfs.upkeep.inventory import Inventory
 
 _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
+_SETTLED_TOGETHER: Final = 16
 
 Progress = Callable[[str, int, int], None]
 """Of what is counted, how many are done, and of how many.  With a total of 0 the text stands alone."""
@@ -41,18 +43,20 @@ class Survey:
     seal: Seal
     inventory: Inventory
     progress: Progress
+    lacks_nodes: bool = False
+    """Whether a file names a node that no server has served."""
 
-    async def find_files(self, on_file: OnFile) -> None:
-        """Tell of each file that is there all the while."""
-        (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
-        if top is None or not top.ok:
-            raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
-        await Census(self.core, self.holders.quorums, self._say).take(self.inventory.note_listed)
+    async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
+        """Tell of each file that is there all the while.  ``settle``: first decide the updates that are half done."""
+        await self._require_no_load()
+        census = Census(self.core, self.holders.quorums, self._say, self.inventory.take_unsettled if settle else None)
+        await census.take(self.inventory.note_listed)
+        await self._settle()
         await self._read_files("listed", on_file)
 
-    async def find_blocks(self) -> None:
+    async def find_blocks(self, settle: bool = False) -> None:
         """Note all roots and what is below them.  A node that is gone or senseless leads nowhere, as for readers."""
-        await self.find_files(self._note)
+        await self.find_files(self._note, settle)
         await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
         done = 0
         for depth in range(self.inventory.depth(), 0, -1):
@@ -68,6 +72,33 @@ class Survey:
             await Walk(self.core, self.inventory, self.holders.quorums.n, self._say).from_root()
         return [self.inventory.path(obj) for obj in objects]
 
+    async def _require_no_load(self) -> None:
+        (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
+        if top is None or not top.ok:
+            raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
+
+    async def _settle(self) -> None:
+        """A killed client's commit can escape one quorum and be completed by another days later.
+
+        After an update that changes nothing, it has either happened or never will.
+        """
+        done, total = 0, self.inventory.count("unsettled")
+        for page in self.inventory.ids("unsettled", _SETTLED_TOGETHER):
+            async with trio.open_nursery() as nursery:
+                for obj in filter(is_file, page):
+                    nursery.start_soon(self._refresh, obj)
+            done += len(page)
+            self.progress("objects settled", done, total)
+
+    async def _refresh(self, obj: int) -> None:
+        call = Call("fsck.refresh", ((obj, ATTRIBUTES_TYPE),), pack(None), SUPERUSER, home=obj, everyone=True)
+        try:
+            await self.core.update(call)
+        except WrongType:
+            return
+        except OperationRefused as error:
+            raise _unreadable(obj, str(error)) from error
+
     def _say(self, text: str) -> None:
         self.progress(text, 0, 0)
 
@@ -78,9 +109,11 @@ class Survey:
             self.inventory.take_local(obj)
 
     def _note_node(self, name: bytes, depth: int, sealed: bytes | memoryview | None) -> None:
+        if sealed is None:
+            self.lacks_nodes = True
+            self.inventory.take_bad_node(name, depth)
+            return
         try:
-            if sealed is None:
-                raise Damaged("a list of blocks is gone")
             self.inventory.take_blocks(tree.children(self.seal.open(sealed)), depth - 1, name)
         except Damaged:
             self.inventory.take_bad_node(name, depth)

@@ -64,8 +64,8 @@ def test_what_is_written_behind_the_survey_stays(house: House, monkeypatch: pyte
     find = Survey.find_blocks
 
     async def race(user: User) -> None:
-        async def find_and_write(survey: Survey) -> None:
-            await find(survey)
+        async def find_and_write(survey: Survey, settle: bool) -> None:
+            await find(survey, settle)
             await user.write(b"again", DATA)
 
         monkeypatch.setattr(Survey, "find_blocks", find_and_write)
@@ -73,6 +73,20 @@ def test_what_is_written_behind_the_survey_stays(house: House, monkeypatch: pyte
 
     house.do(race)
     assert house.do(User.read, b"again") == DATA
+
+
+def test_the_marks_of_a_collector_that_overtakes_are_not_due(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    version, find = house.do(User.store, DATA), Survey.find_blocks
+
+    async def overtaken(survey: Survey, settle: bool) -> None:
+        await find(survey, settle)
+        monkeypatch.undo()
+        await trio.to_thread.run_sync(house.do, deleted)
+        await trio.to_thread.run_sync(house.do, User.commit, b"late", version)
+
+    monkeypatch.setattr(Survey, "find_blocks", overtaken)
+    assert house.do(deleted) == 0
+    assert house.do(User.read, b"late") == DATA
 
 
 def test_a_slow_survey_does_not_count_as_grace(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,8 +97,8 @@ def test_a_slow_survey_does_not_count_as_grace(house: House, monkeypatch: pytest
         told = await usage(blocks, server)
         return told._replace(now_ns=told.now_ns + 86400 * 10**9)
 
-    async def slowly(survey: Survey) -> None:
-        await find(survey)
+    async def slowly(survey: Survey, settle: bool) -> None:
+        await find(survey, settle)
         monkeypatch.setattr(BlockClient, "usage", a_day_later)
 
     monkeypatch.setattr(Survey, "find_blocks", slowly)

@@ -1,5 +1,6 @@
 import os
 import shutil
+import time
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -15,6 +16,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep import pushing
 from qunfs.upkeep.collecting import collect
+from qunfs.upkeep.survey import Survey
 from tests.upkeep.house import House, User
 
 DATA = os.urandom(3 * BLOCK_BYTES + 7)
@@ -96,6 +98,27 @@ def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypa
     house.text("contents push", "--contents", tmp_path)
     assert anchored == [1, 1, 1]
     assert (house.do(User.names), house.do(User.read, b"file")) == ([b"file"], DATA)
+
+
+def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
+    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The file is read while it is still local, and the anchor when it is gone."""
+    find = Survey.find_files
+
+    async def race(user: User) -> None:
+        await local(user, tmp_path, b"file", DATA, len(DATA))
+        file, version = await user.attributes(b"file"), await user.store(DATA)
+
+        async def find_and_push(*arguments: object) -> None:
+            await find(*arguments)
+            await user.service.push(SUPERUSER, file.fileid, file.ctime, version.root, time.time_ns())
+
+        monkeypatch.setattr(Survey, "find_files", find_and_push)
+        await collect(user.survey, 0)
+
+    house.do(race)
+    assert house.do(User.read, b"file") == DATA
 
 
 def test_folders_that_are_not_ready_are_refused(shared: House, tmp_path: Path) -> None:
