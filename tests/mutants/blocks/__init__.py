@@ -1,0 +1,1 @@
+"""Mutants of the block client, the block server and upkeep."""
