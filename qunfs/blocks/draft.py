@@ -75,6 +75,8 @@ class Draft:
         """Forget what was written."""
         self.base = base
         self._patches: dict[int, Patch] = {}
+        self.stored = base
+        """What :meth:`store` has last made of it."""
         self.end = 0
         """Of what was written."""
         self.held = 0
@@ -138,7 +140,8 @@ class Draft:
         await batch.store()
         if whole is not None:
             whole.update({index: names[index] for index in changed if self._patches[index].covers(0, BLOCK_BYTES)})
-        return Version(root if size else b"", size)
+        self.stored = Version(root if size else b"", size)
+        return self.stored
 
 
 def _shows_through(base: Version, patch: Patch, index: int, start: int, end: int) -> bool:

@@ -16,7 +16,7 @@ from qunfs.protocol.model.errors import OperationGivenUp
 
 def void_in_kernel(inode: int) -> None:
     """Have the kernel ask for attributes again before it uses them."""
-    with contextlib.suppress(FileNotFoundError):  # it does not know the inode
+    with contextlib.suppress(OSError):  # it does not know the inode, or the mount has ended
         pyfuse3.invalidate_inode(inode, attr_only=True)
 
 

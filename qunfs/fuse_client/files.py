@@ -65,7 +65,7 @@ class OpenFile:
     mending: bool = False
     """Whether changes are being told that an earlier mount had not reported."""
     mended_from: int | None = None
-    """The size that the kernel may have known when they were found, or when another mount's commit was."""
+    """The size that the kernel may have known when they were found."""
     telling: bool = False
     """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
     changes: int = 0
@@ -88,6 +88,8 @@ class OpenFile:
     """The ctime at which the file had the draft's base."""
     rebases: int = 0
     """Counts the changes of replicated contents that the kernel has had no part in."""
+    has_lost_writes: bool = False
+    """Whether writes to local contents were dropped for replicated ones, and no writer has heard of it."""
 
     @property
     def known(self) -> fattr3:
@@ -148,6 +150,8 @@ class Handle:
     """Opened with O_APPEND."""
     can_map: bool = False
     """Opened for reading and writing, as a mapping that writes needs it."""
+    writes: bool = True
+    """Opened for writing."""
     thread: int = 0
     """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
     keeps_pages: bool = True
@@ -178,6 +182,8 @@ class Files:
         self._open: dict[int, OpenFile] = {}
         self.longer: Final[set[int]] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
+        self.kernel_sizes: Final[OrderedDict[int, int]] = OrderedDict()
+        """The size that the kernel most likely has of each file, where contents are replicated."""
         self._atimes: OrderedDict[int, int] = OrderedDict()
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""

@@ -41,6 +41,7 @@ from qunfs.fuse_client.name_cache import NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
+from qunfs.fuse_client.reopening import is_first_attempt, part_of_open
 from qunfs.fuse_client.replicated_io import ReplicatedIO
 from qunfs.fuse_client.replication import Replication
 from qunfs.fuse_client.setattr import AttributeWriter
@@ -153,6 +154,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
+    @part_of_open
     @handler
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
@@ -190,6 +192,7 @@ class QunfsOperations(pyfuse3.Operations):
                 raise
             return kept
 
+    @part_of_open
     @handler
     async def _lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         credentials = self._credentials.of(ctx)
@@ -200,6 +203,7 @@ class QunfsOperations(pyfuse3.Operations):
             return known
         return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)
 
+    @part_of_open
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
         asked = self._cache.now()
@@ -261,10 +265,12 @@ class QunfsOperations(pyfuse3.Operations):
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
-        if flags & os.O_ACCMODE != os.O_RDONLY:
+        handle.writes = flags & os.O_ACCMODE != os.O_RDONLY
+        if handle.writes:
             handle.file.writers.add(number)
         return number
 
+    @part_of_open
     @handler
     async def create(
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
@@ -274,10 +280,13 @@ class QunfsOperations(pyfuse3.Operations):
         handle = self._io.opened_new(made, caller_of(ctx, credentials), flags)
         return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags)), self._attributes.entry(made, asked)
 
+    @part_of_open
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
         handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
+        if isinstance(self._io, ReplicatedIO):
+            self._io.require_known_size(handle, is_first_attempt(ctx.pid))
         handle.credentials = caller_of(ctx, credentials)
         return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags), keep_cache=handle.keeps_pages)
 
@@ -292,9 +301,11 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def write(self, fh: int, off: int, buf: bytes) -> int:
         handle = self._handles[fh]
-        if self._replication is None:
+        if not isinstance(self._io, ReplicatedIO):
             return self._io.write(handle, off, buf)
         with interruptible(handle.thread):
+            if handle.appends:
+                await self._io.find_end(handle)
             await self._io.make_room(handle.file)
             async with handle.file.lock:
                 return self._io.write(handle, off, buf)
@@ -302,6 +313,8 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def flush(self, fh: int) -> None:
         handle = self._handles[fh]
+        if not handle.writes and handle.file.draft is not None:
+            return  # a reader neither waits for the commit of another's writes nor gets its error
         handle.file.writers.discard(fh)  # here, since the release may come after the program's next call
         obj = handle.file.object
         has_gathered = self._gathering.holds_up_close(obj)
@@ -311,6 +324,8 @@ class QunfsOperations(pyfuse3.Operations):
                     await self._io.flush(handle.file)
                 if self._gathering.holds_up_close(obj):  # also if a chmod has taken the size along meanwhile
                     await self._gathering.flush()
+        if isinstance(self._io, ReplicatedIO):
+            self._io.tell_loss(handle.file)
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way

@@ -1,12 +1,14 @@
 """Files whose bytes the cluster keeps.  Writes stay in memory until a commit; local contents work as ever."""
 
 import contextlib
+import errno
 import logging
 import mmap
 import os
 from collections.abc import Callable
 from typing import Final
 
+import pyfuse3
 import trio
 
 from qunfs.blocks.draft import Draft
@@ -76,7 +78,18 @@ class ReplicatedIO(FileIO):
             super().abandon(handle)
             raise StatusError(nfsstat3.NFS3ERR_STALE if file.removed else nfsstat3.NFS3ERR_ACCES)
         handle.keeps_pages, handle.rebases = self._roots.has_good_pages(file), file.rebases
+        if flags & os.O_TRUNC and obj in self._files.kernel_sizes:
+            self._files.kernel_sizes[obj] = 0
         return handle
+
+    def require_known_size(self, handle: Handle, can_retry: bool) -> None:
+        """End a new handle with ESTALE if the kernel has another size, and is going to open the file again."""
+        file = handle.file
+        if file.draft is not None and self._files.kernel_sizes.get(file.object, file.size) != file.size:
+            self._void(file.object)
+            if can_retry:
+                super().abandon(handle)
+                raise pyfuse3.FUSEError(errno.ESTALE)
 
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
         handle = super().opened_new(attributes, credentials, flags)
@@ -105,6 +118,12 @@ class ReplicatedIO(FileIO):
             if not file.removed:  # by this mount, meanwhile
                 raise
 
+    async def _catch_up(self, handle: Handle) -> None:
+        try:
+            await self._fetch(handle.file, handle.credentials)
+        except StatusError as error:
+            self._raise_unless_removed(handle.file, error)
+
     async def _load(self, file: OpenFile, kept: int | None = None) -> None:
         if not is_replicated(file):
             await super()._load(file, kept)
@@ -114,10 +133,7 @@ class ReplicatedIO(FileIO):
     async def fetch_and_read(self, handle: Handle, offset: int, size: int) -> bytes:
         file = handle.file
         if is_replicated(file) and file.root_ctime != file.known.ctime:  # stat(2) may have shown a newer size
-            try:
-                await self._fetch(file, handle.credentials)
-            except StatusError as error:
-                self._raise_unless_removed(file, error)
+            await self._catch_up(handle)
         if not is_replicated(file):
             return self.read(handle, offset, size)
         if file.root_ctime is None:
@@ -125,7 +141,7 @@ class ReplicatedIO(FileIO):
         draft = self._roots.draft_of(file)
         self._ahead.reading(file.object, draft, offset, size)
         try:
-            data = await draft.read(offset, size)
+            data = await self._read(handle, draft, offset, size)
         except OSError as error:
             error.filename = f"contents of object {file.object:x}"
             raise
@@ -133,12 +149,30 @@ class ReplicatedIO(FileIO):
             self._files.accessed(file.known)
         return data
 
+    async def _read(self, handle: Handle, draft: Draft, offset: int, size: int) -> bytes:
+        base = draft.base
+        try:
+            return await draft.read(offset, size)
+        except OSError as error:
+            if not await self._roots.has_moved_on(handle.file, handle.credentials, base, error):
+                raise
+        return await draft.read(offset, size)
+
+    async def find_end(self, handle: Handle) -> None:
+        """Before an append, for which the kernel never asks for attributes."""
+        file = handle.file
+        if is_replicated(file) and (file.root_ctime != file.known.ctime or self._files.cached(file.object) is None):
+            await self._catch_up(handle)
+
     def write(self, handle: Handle, offset: int, data: bytes) -> int:
         file = handle.file
         if not is_replicated(file):
             return super().write(handle, offset, data)
         draft, end = self._roots.draft_of(file), file.size
-        if handle.appends and offset != end and not _may_be_mapped_page(handle, offset, end):
+        kernel_size = self._files.kernel_sizes.get(file.object)
+        if kernel_size is not None:
+            self._files.kernel_sizes[file.object] = max(kernel_size, offset + len(data))
+        if handle.appends and offset != end and _is_append(handle, offset, end, kernel_size):
             offset = end  # the kernel went by a size from before another mount's commit
             file.rebases += 1
             self._roots.distrust_pages(file)
@@ -159,14 +193,12 @@ class ReplicatedIO(FileIO):
         if self._held < HELD_MAX:
             return
         drafts = [(other, other.draft) for other in self._files.all() if other.draft is not None]
-        self._held = sum(draft.held for _, draft in drafts)
-        for other, draft in sorted(drafts, key=lambda pair: -pair[1].held):
+        for other, _ in sorted(drafts, key=lambda pair: -pair[1].held):
+            self._held = sum(each.draft.held for each in self._files.all() if each.draft is not None)
             if self._held < HELD_MAX // 2:
                 break
-            held = draft.held
             try:
                 await self._spill(other)
-                self._held -= held
             except StatusError:  # about that file alone, whose writer is going to hear of it
                 if other is file:
                     raise
@@ -189,6 +221,22 @@ class ReplicatedIO(FileIO):
                         await self._spill(file)
 
     # --- telling the attribute object -------------------------------------------------------------------------------
+
+    async def fsync(self, handle: Handle) -> None:
+        await super().fsync(handle)
+        self.tell_loss(handle.file)
+
+    async def sync(self, file: OpenFile) -> None:
+        await super().sync(file)
+        self.tell_loss(file)
+
+    def tell_loss(self, file: OpenFile) -> None:
+        """Raise StatusError for writes that no commit is going to carry."""
+        if file.has_lost_writes:
+            file.has_lost_writes = False
+            raise StatusError(nfsstat3.NFS3ERR_REMOTE)
+        if file.removed and file.changes and file.object in self._files.gathering.spared:  # it was never created
+            raise StatusError(nfsstat3.NFS3ERR_IO)
 
     async def _send(self, file: OpenFile, new: sattr3, credentials: Credentials, guard: int | None = None) -> None:
         if file.draft is None and (new.wrote or (new.size and not is_replicated(file))):
@@ -261,6 +309,9 @@ def _require_access(attributes: fattr3, flags: int, who: Credentials) -> None:
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
-def _may_be_mapped_page(handle: Handle, offset: int, end: int) -> bool:
-    """The kernel writes pages of a mapping back by any descriptor, also by one that appends."""
-    return handle.can_map and offset < end and offset % mmap.PAGESIZE == 0 and offset != handle.file.mended_from
+def _is_append(handle: Handle, offset: int, end: int, kernel_size: int | None) -> bool:
+    """Requests do not say it: fcntl(2) can take O_APPEND away, and pages of a mapping come by any descriptor."""
+    if offset == kernel_size or offset > end:
+        return True
+    may_be_behind = kernel_size is None or handle.rebases != handle.file.rebases
+    return may_be_behind and not (handle.can_map and offset % mmap.PAGESIZE == 0)

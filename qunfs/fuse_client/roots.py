@@ -1,6 +1,7 @@
 """The roots of open files: following what others commit, and committing on top of it (docs/contents.md)."""
 
 import contextlib
+import errno
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
@@ -9,6 +10,7 @@ import trio
 
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Vault
+from qunfs.driver.wall_clock import WALL
 from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import StatusError
 from qunfs.fuse_client.files import Files, Handle, OpenFile, remember
@@ -49,6 +51,7 @@ class Roots:
     def draft_of(self, file: OpenFile) -> Draft:
         """Of a replicated file.  Local contents that are still open have been truncated away."""
         if file.draft is None:
+            file.has_lost_writes = file.dirty
             file.lose_contents()
             file.draft = Draft(self._vault)
         return file.draft
@@ -63,13 +66,18 @@ class Roots:
         before = self._files.cache.newest(obj)
         self._files.learn(attributes, asked)
         if before is not None and before[0].ctime < attributes.ctime:
-            file.mended_from = before[0].size if before[0].size != attributes.size else None
             self._void(obj)
         if status is not nfsstat3.NFS3_OK:
             return False
         if file.draft is not None or self._belongs_in_blocks(file, attributes):
             self._rebase(file, Version(root, attributes.size), attributes.ctime)
         return True
+
+    async def has_moved_on(self, file: OpenFile, who: Credentials, base: Version, error: OSError) -> bool:
+        """Whether an error may only mean that an outdated version was collected; the draft has a newer one then."""
+        if error.errno != errno.EIO or file.removed:
+            return False
+        return await self.follow(file, who) and self.draft_of(file).base != base
 
     async def _ask(self, obj: int, who: Credentials) -> CONTENTSres:
         """In the owner's name if need be: a descriptor outlasts a chmod, and a writer needs the old blocks too."""
@@ -93,6 +101,9 @@ class Roots:
         if version != draft.base:
             draft.base = version
             file.rebases += 1
+            if file.dirty and version != draft.stored:  # caches and make(1) go by the time, so a merge needs its own
+                file.mtime = max(self._files.now_ns(), WALL.after(max(ctime, file.mtime)))
+                self._void(file.object)
         if self._paged.get(file.object) != version:
             self.distrust_pages(file)
         file.root_ctime = ctime
@@ -102,13 +113,21 @@ class Roots:
         size = None if new.wrote else new.size
         whole: dict[int, bytes] = {}
         stored = self._files.now_ns()
+        has_time_of_write = new.wrote and new.mtime == file.mtime
         for _ in range(ATTEMPTS):
             asked = self._files.cache.now()
             base, version = None, Version()
             if size != 0:
                 draft = self.draft_of(file)
                 base = draft.base
-                version = await draft.store(size, cached=draft.weight <= _CACHED_BYTES_MAX, whole=whole)
+                try:
+                    version = await draft.store(size, cached=draft.weight <= _CACHED_BYTES_MAX, whole=whole)
+                except OSError as error:
+                    if await self.has_moved_on(file, who, base, error):
+                        continue
+                    raise
+            if has_time_of_write:
+                new = new._replace(mtime=file.mtime, when=new.when and file.mtime)
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             status, wcc = await self._service.commit(who, file.object, new, base, version.root, stored, guard)
             if status is nfsstat3.NFS3_OK and wcc.after is not None:
@@ -133,6 +152,7 @@ class Roots:
         if file.object in self._paged:
             self._paged[file.object] = version
         if was_local:
+            file.has_lost_writes = False  # this mount has truncated them away itself
             with contextlib.suppress(OSError):  # qunfs fsck finds what stays
                 self._contents.discard(file.object)
 

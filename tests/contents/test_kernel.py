@@ -1,0 +1,273 @@
+"""Two mounts against their kernel's caches, which never time out here: only an open can bring the news."""
+
+import contextlib
+import errno
+import mmap
+import os
+import random
+import shutil
+import signal
+import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
+from fcntl import F_SETFL, fcntl
+
+import pytest
+
+from qunfs import mounts
+from qunfs.blocks.names import BLOCK_BYTES
+from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
+from tests.fuse.conftest import refused
+
+FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
+ALL = 1 << 23
+
+
+@pytest.fixture(scope="module")
+def machines():
+    with running(0) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def tops(machines):
+    return machines.mount(0, f"{FOR_EVER},async"), machines.mount(1, FOR_EVER)
+
+
+@pytest.fixture
+def paths(tops):
+    """One new name on both mounts."""
+    name = os.urandom(8).hex()
+    return [top / name for top in tops]
+
+
+def by_read(fd, _size):
+    return os.read(fd, ALL)
+
+
+def by_sendfile(fd, _size):
+    with open(os.memfd_create("copy"), "rb") as copy:
+        while os.sendfile(copy.fileno(), fd, None, ALL):
+            pass
+        return os.pread(copy.fileno(), ALL, 0)
+
+
+def by_mapping(fd, size):
+    assert os.fstat(fd).st_size == size
+    with mmap.mmap(fd, 0, prot=mmap.PROT_READ) as mapped:
+        return mapped[:]
+
+
+READERS = [by_read, by_sendfile, by_mapping]
+
+
+@pytest.mark.parametrize("read", READERS)
+@pytest.mark.parametrize("renamed", [False, True])
+def test_an_open_sees_the_last_close_whatever_size_and_time_say(paths, read, renamed):
+    here, there = paths
+    for size in (5000, 5000, 300_000, 4096, 8192, 1):
+        data, written = os.urandom(size), there.with_suffix(".new") if renamed else there
+        written.write_bytes(data)
+        os.utime(written, (1, 1))
+        written.rename(there)
+        with opened(here, os.O_RDONLY) as fd:
+            assert read(fd, size) == data
+
+
+def test_a_program_is_run_as_it_was_last_written(paths):
+    here, there = paths
+    for program, said in [("dirname", b"a\n"), ("basename", b"b\n"), ("echo", b"a/b\n")]:
+        shutil.copy2(shutil.which(program), there)
+        assert run(here, "a/b") == said
+
+
+@pytest.mark.parametrize("access", [os.O_WRONLY, os.O_RDWR])
+def test_mounts_append_in_turn(paths, access):
+    whole = b""
+    for turn, size in enumerate([4096, 8192, 1_500_000, 3, 5000, 4096]):
+        data = os.urandom(size)
+        whole += data
+        with opened(paths[turn % 2], access | os.O_APPEND | os.O_CREAT) as fd:
+            os.write(fd, data)
+            position = os.lseek(fd, 0, os.SEEK_CUR)
+        assert [paths[turn % 2].read_bytes() == whole, position] == [True, len(whole)]
+
+
+def test_a_log_that_stays_open_follows_the_end(machines, paths):
+    there, piece = paths[0], os.urandom(1 << 21)
+    there.write_bytes(b"1" * 4096)
+    with machines.mounted(2, "attr_timeout=0.05") as top, opened(top / there.name, os.O_RDWR | os.O_APPEND) as fd:
+        for other in (b"2" * 8192, b""):
+            there.write_bytes(other)
+            time.sleep(0.1)  # the time-out
+            os.write(fd, piece)
+            os.fsync(fd)
+            assert there.read_bytes() == os.pread(fd, ALL, 0) == other + piece
+
+
+def test_a_descriptor_can_stop_appending(paths):
+    here, there = paths
+    with opened(here, os.O_WRONLY | os.O_APPEND | os.O_CREAT) as fd:
+        os.write(fd, b"....")
+        fcntl(fd, F_SETFL, 0)
+        os.pwrite(fd, b"x", 1)
+    assert there.read_bytes() == b".x.."
+
+
+def test_a_mapping_of_an_appender_writes_in_place(paths):
+    here, there = paths
+    here.write_bytes(bytes(4096))
+    there.write_bytes(bytes(8192))
+    with opened(here, os.O_RDWR | os.O_APPEND) as fd, mmap.mmap(fd, 0) as mapped:
+        mapped[4096] = 1
+    assert there.read_bytes() == bytes(4096) + b"\1" + bytes(4095)
+
+
+def test_a_writer_sees_what_its_commit_has_merged(paths):
+    here, there = paths
+    here.write_bytes(b"..")
+    with opened(here) as fd:
+        os.pwrite(fd, b"1", 0)
+        assert os.pread(fd, 9, 0) == b"1."
+        with opened(there) as other:
+            os.pwrite(other, b"2", 1)
+        os.fsync(fd)
+        assert os.pread(fd, 9, 0) == b"12"
+
+
+def test_opens_succeed_while_the_size_keeps_changing(paths):
+    def append(path):
+        for turn in range(600 if FULL else 60):
+            with opened(f"{path}.{turn // 6}", os.O_WRONLY | os.O_APPEND | os.O_CREAT) as fd:
+                assert os.write(fd, b"x") == 1
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(append, paths * 2))
+
+
+def test_an_open_file_outlives_its_removal_elsewhere(paths):
+    (here, there), data = paths, os.urandom(3 * BLOCK_BYTES)
+    there.write_bytes(data)
+    with opened(here) as fd:
+        there.unlink()
+        os.pwrite(fd, b"x", 0)
+        os.fsync(fd)
+        os.ftruncate(fd, BLOCK_BYTES + 1)
+        os.ftruncate(fd, BLOCK_BYTES + 3)
+        assert os.pread(fd, ALL, 0) == b"x" + data[1 : BLOCK_BYTES + 1] + bytes(2)
+
+
+def change(fd, model, dice):
+    start = max(1, dice.randrange(4) * BLOCK_BYTES + dice.choice([0, -1, 4096, dice.randrange(-9000, 9000)]))
+    data = dice.choice([dice.randbytes, dice.randbytes, bytes])(dice.choice([1, 4096, 9001, BLOCK_BYTES]))
+    how = dice.choice(["write", "truncate", "map"])
+    if how == "truncate":
+        os.ftruncate(fd, start)
+        model[:] = model[:start].ljust(start, b"\0")
+        return
+    if how == "map" and start + len(data) <= len(model):
+        with mmap.mmap(fd, 0) as mapped:
+            mapped[start : start + len(data)] = data
+    else:
+        os.pwrite(fd, data, start)
+    model[:] = model[:start].ljust(start, b"\0") + data + model[start + len(data) :]
+
+
+@pytest.mark.parametrize("held", [False, True])
+def test_random_work_in_turns_is_like_an_array_of_bytes(paths, held):
+    dice, model = random.Random(held), bytearray(b"x")
+    paths[0].write_bytes(model)
+    with opened(paths[0] if held else os.devnull), opened(paths[1] if held else os.devnull):
+        for turn in range(1500 if FULL else 60):
+            with opened(dice.choice(paths)) as fd:
+                for _ in range(dice.randrange(4)):
+                    change(fd, model, dice)
+                is_right = dice.choice(READERS)(fd, len(model)) == model
+                assert is_right, turn
+
+
+def test_an_ending_mount_commits_over_what_another_has_written(machines, paths):
+    there, top = paths[0], machines.mount(3)
+    there.write_bytes(b"..")
+    with refused(errno.ENOTCONN), opened(top / there.name) as fd:
+        os.write(fd, b"1")
+        there.write_bytes(b".2")
+        machines.end(top, signal.SIGTERM)
+    assert there.read_bytes() == b"12"
+
+
+def test_programs_can_be_killed_while_the_block_servers_are_away(machines, paths):
+    """The second one waits behind the commit that the first has left."""
+    here, there = paths
+    here.touch()
+    with machines.without_block_servers():
+        for _ in range(2):
+            program = subprocess.Popen(["sh", "-c", 'exec 3>>"$0"; echo; echo x >&3', here], stdout=subprocess.PIPE)
+            with program.stdout:
+                program.stdout.readline()
+            with pytest.raises(subprocess.TimeoutExpired):
+                program.wait(0.3)
+            program.kill()
+            program.wait(PATIENCE_S / 6)
+    here.write_bytes(b"back")
+    assert there.read_bytes() == b"back"
+
+
+@pytest.mark.parametrize(("grows", "readers"), [(False, 3), (True, 1), (True, 3)])
+def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, readers):
+    """The kernel raises a size before it drops the last page, so another reader can see zeros behind the old end."""
+    (here, there), closed = paths, [0]
+    there.write_bytes(bytes(9000))
+
+    def write():
+        for value in range(1, 250 if FULL else 50):
+            with opened(there) as fd:
+                os.write(fd, bytes([value]) * (9000 + grows * value * 1000))
+                os.utime(fd, (1, 1))
+            closed.append(value)
+
+    def read(how):
+        while not writing.done():
+            least = closed[-1]
+            with opened(here, os.O_RDONLY) as fd:
+                data = how(fd, None)
+            size = 9000 + grows * least * 1000
+            assert len(data) >= size
+            assert min(data if readers == 1 else data[:size]) >= least
+
+    with ThreadPoolExecutor(4) as pool:
+        writing = pool.submit(write)
+        list(pool.map(read, [by_read, by_read, by_sendfile][:readers]))
+        writing.result()
+
+
+@pytest.fixture
+def gatherer(machines):
+    with machines.mounted(2, "async") as top:
+        yield top
+
+
+def test_close_fails_if_the_gathered_creation_of_its_file_is_refused(gatherer, paths):
+    here, there = gatherer / paths[1].name, paths[1]
+    (daemon,) = mounts.daemons_of(here.parent)
+    there.mkdir()
+    for name in map(str, range(5)):
+        (here / name).mkdir()
+        for _ in range(20):  # which earns a delegation
+            (here / name / "f").touch()
+            (here / name / "f").unlink()
+        with opened(here / name, os.O_RDONLY) as folder:
+            os.fsync(folder)
+        fd = os.open(here / name / "f", os.O_WRONLY | os.O_CREAT)
+        os.kill(daemon, signal.SIGSTOP)
+        with contextlib.suppress(OSError):  # the creation has arrived
+            (there / name).rmdir()
+        os.kill(daemon, signal.SIGCONT)
+        if not (there / name).exists():
+            break
+        os.close(fd)
+    else:
+        pytest.skip("the mount has sent each creation before it was stopped")
+    os.write(fd, b"mine")
+    with refused(errno.EIO):
+        os.close(fd)
