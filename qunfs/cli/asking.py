@@ -4,6 +4,8 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from qunfs.exception_groups import main_error
+
 if TYPE_CHECKING:
     from qunfs.cluster import Client, Cluster
     from qunfs.driver.client import QuClient
@@ -52,7 +54,7 @@ async def _answers(core: "QuClient", servers: Iterable[int], seconds: float) -> 
 
 
 def with_client(loaded: "Cluster", client: str | None, work: "Callable[[QuClient], Awaitable[T]]") -> T:
-    """Do something with a client of its own.  A single error comes out as itself, and not in a group."""
+    """Do something with a client of its own.  An error comes out as itself, and not in a group."""
     import trio
 
     from qunfs.driver.client import open_client
@@ -65,10 +67,7 @@ def with_client(loaded: "Cluster", client: str | None, work: "Callable[[QuClient
     try:
         return trio.run(run)
     except BaseExceptionGroup as group:
-        error: BaseException = group
-        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-            error = error.exceptions[0]
-        raise error from None
+        raise main_error(group) from None
 
 
 def credentials_of(client: "Client") -> "Credentials":

@@ -16,6 +16,7 @@ from qunfs.cli.output import in_words, ways_out
 from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cli.throttle import QUIET_SECONDS, Throttle
 from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.exception_groups import main_error
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
@@ -39,10 +40,7 @@ def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
     expected, others = group.split((LocalError, OSError))
     if expected is None or others is not None:
         raise group
-    error: BaseException = expected
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return LocalError(in_words(error))
+    return LocalError(in_words(main_error(expected)))
 
 
 async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:

@@ -85,13 +85,8 @@ def _progress() -> Iterator[Callable[[str], None]]:
         yield rarely(line, _BAR_AFTER_S)
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
-        raise typer.Exit(not_done(_first(error), 1)) from error
+        raise typer.Exit(not_done(error, 1)) from error
     line.clear()
-
-
-def _first(error: BaseException) -> BaseException:
-    """Tasks that fail together do so for one reason."""
-    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 @asynccontextmanager

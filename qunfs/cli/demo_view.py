@@ -14,7 +14,7 @@ from rich.text import Text
 from qunfs.bench.postmark import Phase, Result
 from qunfs.bench.postmark import Progress as PostmarkProgress
 from qunfs.cli.demo_story import Event
-from qunfs.cli.status import FIGURES, figures
+from qunfs.cli.replica_rows import FIGURES, figures
 
 ALWAYS_COUNTED: Final = ("operations", "queries", "updates", "repairs")
 """Counters of the client that are told even when they are zero."""

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.cli.screen import named
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.quorum import mask_of
 
@@ -26,4 +27,4 @@ def full_disks(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> list[str
     means = f"the others go on without {'them' if len(full) > 1 else 'it'}"
     if loaded.quorums.lacking(mask_of(others)):
         means = "nothing new can be made until there is room; removing goes on"
-    return [f"no room on the disk of replica{'s' if len(full) > 1 else ''} {', '.join(map(str, full))}: {means}"]
+    return [f"no room on the disk of {named('replica', full)}: {means}"]

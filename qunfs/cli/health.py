@@ -23,6 +23,7 @@ from qunfs.cli.screen import plain
 from qunfs.cli.suspects import suspects
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.client import open_client
+from qunfs.exception_groups import main_error
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.quorum import mask_of
@@ -51,7 +52,7 @@ def check(directory: Path, client: str | None, seconds: float, as_json: bool) ->
         loaded = cluster.load(directory)
         health, summary, problems = trio.run(_Check(loaded, loaded.client(client), seconds).run)
     except Exception as error:  # even a bug must not end with 1, which says that the cluster works
-        health, summary, problems = Verdict(Health.UNKNOWN, _why_unknown(error))
+        health, summary, problems = Verdict(Health.UNKNOWN, _why_unknown(main_error(error)))
     told = json.dumps({"health": health.name.lower(), "summary": summary, "problems": problems}, indent=2)
     try:
         print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *problems])), flush=True)
@@ -60,9 +61,7 @@ def check(directory: Path, client: str | None, seconds: float, as_json: bool) ->
     return health.value
 
 
-def _why_unknown(error: Exception) -> str:
-    while isinstance(error, ExceptionGroup):
-        error = error.exceptions[0]
+def _why_unknown(error: BaseException) -> str:
     if not isinstance(error, QunfsError | OSError):
         traceback.print_exception(error)
     return str(error)

@@ -10,6 +10,7 @@ from qunfs.cli.output import in_words
 from qunfs.cli.streams import accept_any_text, flush_output
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.cli.task_dump import dump_on_signal
+from qunfs.exception_groups import leaves
 from qunfs.protocol.model.errors import QunfsError
 
 EXIT_FAILED = 1
@@ -57,7 +58,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
     except (QunfsError, OSError, BaseExceptionGroup) as raised:
-        errors = [error for error in _leaves(raised) if not isinstance(error, KeyboardInterrupt)]
+        errors = [error for error in leaves(raised) if not isinstance(error, KeyboardInterrupt)]
         if not errors:
             sys.exit(EXIT_INTERRUPTED)
         if os.environ.get("QUNFS_TRACEBACK") or not all(isinstance(error, QunfsError | OSError) for error in errors):
@@ -65,12 +66,6 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
         if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
             print(f"{program}: {in_words(errors[0])}", file=sys.stderr)
         sys.exit(exit_code)
-
-
-def _leaves(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
-    return [error]
 
 
 def main() -> None:

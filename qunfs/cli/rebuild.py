@@ -8,6 +8,7 @@ import typer
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
 from qunfs.cli.superuser import rarely, run_as, superuser_of
+from qunfs.exception_groups import main_error
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ def rebuild(
     try:
         learnt = run_as(loaded, name, wait, show, follow)
     except BaseExceptionGroup as group:
-        raise _only(group) from group
+        raise main_error(group) from group
     finally:
         progress.clear()
     if learnt is None:
@@ -110,12 +111,6 @@ def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> No
     tell_scrubbed(done)
     if why := done.troubles().get(server):
         raise LocalError(f"server {server} may still lack blocks ({why}); see to that, then run this again")
-
-
-def _only(error: BaseException) -> BaseException:
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
-    return error
 
 
 def _require_that_others_are_well(loaded: "Cluster", server: int, client: str | None, has_keys: bool) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from qunfs.cli.output import Status, in_words, say, ways_out
+from qunfs.exception_groups import main_error
 
 if TYPE_CHECKING:
     from qunfs.cluster import Client, Cluster
@@ -130,9 +131,7 @@ def not_done(error: BaseException, failed: int) -> int:
 
     from qunfs.protocol.model.errors import QunfsError
 
-    inner = error
-    while isinstance(inner, BaseExceptionGroup) and len(inner.exceptions) == 1:
-        inner = inner.exceptions[0]
+    inner = main_error(error)
     if isinstance(inner, KeyboardInterrupt):
         say("interrupted")
         return EXIT_INTERRUPTED

@@ -16,6 +16,7 @@ from typing import Any, Final
 import trio
 
 from qunfs.bench.measuring.latencies import packed
+from qunfs.exception_groups import main_error
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000
@@ -174,6 +175,5 @@ def main(run: Callable[[dict[str, Any]], Awaitable[None]]) -> int:
 
 def expected_error(error: BaseException) -> BaseException | None:
     """The error that somebody raised on purpose, if there is nothing else in a group."""
-    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
-        error = error.exceptions[0]
+    error = main_error(error)
     return error if isinstance(error, QunfsError) else None
