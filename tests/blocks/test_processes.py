@@ -4,7 +4,6 @@ import errno
 import os
 import signal
 import subprocess
-import sys
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +22,7 @@ from qunfs.cluster import changing, keys
 from qunfs.cluster.file import text_of
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.blocks.samples import blocks_of
+from tests.support.programs import QUNFS
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ async def errno_of(operation):
 
 
 def qunfs(*words):
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
+    command = [*QUNFS, *map(str, words)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=240)
 
 

@@ -16,6 +16,7 @@ from qunfs.cli.clocks import complaints, refusing
 from qunfs.cli.status import what_is_missing
 from qunfs.cluster import Cluster
 from tests.support.other_clock import AHEAD_S
+from tests.support.programs import needs_fuse
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 60.0
@@ -79,7 +80,7 @@ def one_ahead(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     processes.stop(made, range(made.n))
 
 
-@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs FUSE")
+@needs_fuse
 def test_commands_name_the_clock(one_ahead: Cluster, tmp_path: Path) -> None:
     directory, off = one_ahead.directory, "replica 3's clock is 900 s ahead of the others'"
     up = qunfs("up", directory, "--durability", "async")
@@ -97,7 +98,7 @@ def test_commands_name_the_clock(one_ahead: Cluster, tmp_path: Path) -> None:
         qunfs("umount", tmp_path)
 
 
-@pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs FUSE")
+@needs_fuse
 def test_a_client_that_is_out_of_bounds_is_told_so(one_ahead: Cluster, tmp_path: Path) -> None:
     assert qunfs("up", one_ahead.directory, "--durability", "async").returncode == 0
     command = [sys.executable, "-m", OTHER_CLOCK, "mount", one_ahead.directory, tmp_path, "--client=client-2", "-f"]

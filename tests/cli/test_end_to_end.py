@@ -4,9 +4,8 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -15,13 +14,14 @@ import pytest
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import ID_MAX
+from tests.support.programs import QUNFS, eventually
 
 PATIENCE_S = 200.0
 """When a test gives up; nothing here is expected to take a fiftieth of it."""
 
 
 def qunfs(*words: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
+    command = [*QUNFS, *map(str, words)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
 
 
@@ -30,13 +30,6 @@ def done(*words: str | Path) -> str:
     ended = qunfs(*words)
     assert ended.returncode == 0, ended.stderr
     return ended.stdout
-
-
-def eventually(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
-    while not holds():
-        assert time.monotonic() < end, "gave up waiting"
-        time.sleep(0.05)
 
 
 @contextmanager

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_end_to_end import PATIENCE_S, done, eventually
+from tests.cli.test_end_to_end import PATIENCE_S, done
 from tests.cli.test_killed_while_waiting import OneReplica, waits
+from tests.support.programs import eventually
 
 
 @pytest.fixture(scope="module")

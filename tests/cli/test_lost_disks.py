@@ -11,7 +11,8 @@ from pathlib import Path
 
 from qunfs import cluster, processes
 from qunfs.cluster import Cluster
-from tests.cli.test_end_to_end import done, eventually, qunfs, status
+from tests.cli.test_end_to_end import done, qunfs, status
+from tests.support.programs import eventually
 
 FILES = 40
 """Made before the first disk is lost, and left alone."""

@@ -20,7 +20,8 @@ from qunfs.bench.counter_client import increment_of
 from qunfs.cluster import Cluster, changing, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
-from tests.cli.test_end_to_end import done, eventually, qunfs, running, status
+from tests.cli.test_end_to_end import done, qunfs, running, status
+from tests.support.programs import eventually
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,9 +13,8 @@ import pytest
 from qunfs import mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
-from tests.cli.test_end_to_end import PATIENCE_S, done, eventually, qunfs, running
-
-QUNFS = [sys.executable, "-m", "qunfs.cli.main"]
+from tests.cli.test_end_to_end import PATIENCE_S, done, qunfs, running
+from tests.support.programs import QUNFS, eventually
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,8 @@ from typer.testing import CliRunner
 from qunfs.cli.nfs_process import mount_command
 from qunfs.cli.program import program
 from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
-from tests.nfsd.locks.machine import Machine, eventually
+from tests.nfsd.locks.machine import Machine
+from tests.support.programs import eventually
 
 ANY_PORT = ("--listen", "127.0.0.1:0")
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - nothing listens there

@@ -5,17 +5,15 @@ import json
 import os
 import signal
 import subprocess
-import sys
-import time
 from pathlib import Path
 
 from qunfs import mounts, processes
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
+from tests.support.programs import QUNFS, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))
 PATIENCE_S = 1800 if FULL else 120
-QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 
 
 def run(*command, cwd="/"):
@@ -27,13 +25,6 @@ def run(*command, cwd="/"):
 def status(cluster):
     command = [*QUNFS, "status", cluster.directory, "--json"]
     return json.loads(subprocess.run(command, capture_output=True, check=False, timeout=PATIENCE_S).stdout)
-
-
-def until(condition):
-    end = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.02)
 
 
 @contextlib.contextmanager
@@ -74,16 +65,8 @@ class Machines:
         os.kill(pid, how)
         assert not processes.wait_gone([pid], PATIENCE_S)
 
-    @contextlib.contextmanager
     def without_block_servers(self):
-        pids = [block_pid(self.cluster, server) for server in range(self.cluster.n)]
-        try:
-            for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
-            yield
-        finally:
-            for pid in pids:
-                os.kill(pid, signal.SIGCONT)
+        return stopped(*(block_pid(self.cluster, server) for server in range(self.cluster.n)))
 
 
 @contextlib.contextmanager

@@ -21,9 +21,10 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import BLOCK_BYTES, name_of
 from qunfs.blocks.sealing import Seal
 from tests.contents import writer
-from tests.contents.machines import FULL, run, running, status, until
+from tests.contents.machines import FULL, run, running, status
 from tests.fuse.conftest import refused
 from tests.nfsd.guest_tree import digests
+from tests.support.programs import eventually
 
 FILES, TRANSACTIONS, ROUNDS_OF_KILLS = (10_000, 2000, 8) if FULL else (100, 50, 1)
 GIT = ("git", "-c", "user.name=A", "-c", "user.email=a@example.org", "-c", "maintenance.auto=false")
@@ -124,14 +125,14 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
         assert not result.errors
         assert result.counts == postmark.expected_counts(tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert digests(cold / kind) == digests(tree)
-        until(lambda: (liar, evidence) in named())
+        eventually(lambda: (liar, evidence) in named())
         assert {server for server, _ in named()} == {liar}
     require_running(machines.cluster, [liar])
 
 
 def await_random_moment(program, dots):
     goal = dots.stat().st_size + 4
-    until(lambda: dots.stat().st_size >= goal or program.poll() is not None)
+    eventually(lambda: dots.stat().st_size >= goal or program.poll() is not None)
     time.sleep(random.uniform(0, 0.05))
     assert program.poll() is None
 

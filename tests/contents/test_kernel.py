@@ -18,6 +18,7 @@ from qunfs import mounts
 from qunfs.blocks.names import BLOCK_BYTES
 from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
+from tests.support.programs import stopped
 
 FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
 ALL = 1 << 23
@@ -259,10 +260,8 @@ def test_close_fails_if_the_gathered_creation_of_its_file_is_refused(gatherer, p
         with opened(here / name, os.O_RDONLY) as folder:
             os.fsync(folder)
         fd = os.open(here / name / "f", os.O_WRONLY | os.O_CREAT)
-        os.kill(daemon, signal.SIGSTOP)
-        with contextlib.suppress(OSError):  # the creation has arrived
+        with stopped(daemon), contextlib.suppress(OSError):  # the creation has arrived
             (there / name).rmdir()
-        os.kill(daemon, signal.SIGCONT)
         if not (there / name).exists():
             break
         os.close(fd)

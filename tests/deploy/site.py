@@ -5,18 +5,19 @@ import re
 import shutil
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from tests.support.namespaces import with_own_mounts
+
 PATIENCE_S = 240
 DOCS = Path(__file__).parents[2] / "docs"
 _PATH = f"{Path(__file__).with_name('stand_ins')}:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
 _ENVIRONMENT = {**os.environ, "PATH": _PATH}
-_PRIVATE = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
+_PRIVATE = ("--net", "--pid", "--fork", "--kill-child", "--mount-proc")
 _FIRST = """
 mount -t tmpfs -o mode=755 none /run
 mkdir /run/overlay
@@ -57,22 +58,12 @@ def private_site() -> Iterator[Site]:
     if Path(__file__).parts[1] in ("srv", "mnt", "run"):
         pytest.skip("the machines' own folders would cover this checkout")
     streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen([*_PRIVATE, "sh", "-ec", _FIRST], env=_ENVIRONMENT, text=True, **streams) as holder:
+    with subprocess.Popen(with_own_mounts(_FIRST, *_PRIVATE), env=_ENVIRONMENT, text=True, **streams) as holder:
         if (said := holder.stdout.readline()) != "ready\n":
             pytest.skip(f"needs root, namespaces, overlayfs, a bridge and veth: {said}")
         yield Site(holder.pid)
 
 
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.2)
-
-
 def commands_under(heading: str) -> str:
     """The first block of shell commands in a section of the page on deploying."""
     return re.search(rf"\n## {heading}\n.*?```sh\n(.*?)```", (DOCS / "deploying.md").read_text(), re.DOTALL)[1]
-
-
-needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs /dev/fuse")

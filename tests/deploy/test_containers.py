@@ -11,13 +11,16 @@ import sys
 from importlib.metadata import distribution
 from pathlib import Path
 
+import pytest
 import yaml
 
 import qunfs
-from tests.deploy.site import Site, commands_under, until
+from tests.deploy.site import Site, commands_under
+from tests.support.programs import eventually
 
 KUBERNETES = "1.34"
 PROGRAMS = sorted({"/usr", "/etc", "/dev", "/proc", sys.prefix, sys.base_prefix, str(Path(qunfs.__file__).parents[1])})
+OPEN_TO_ALL = all(Path(folder).stat().st_mode & 0o005 == 0o005 for folder in PROGRAMS)
 ENGINES = """
 docker() { :; }
 kubectl() { if [ "$2" = secret ]; then mkdir -p /run/secrets/$4; cat >/run/secrets/$4/bundle.tar; fi; }
@@ -46,10 +49,10 @@ def start(site: Site, machine: str, user: str, volumes: list[str], arguments: li
 
 def assert_cluster(site: Site, machines: list[str]) -> None:
     for server, machine in enumerate(machines):
-        until(lambda machine=machine: listens(site.run(machine, "cat /var/log/server")))
+        eventually(lambda machine=machine: listens(site.run(machine, "cat /var/log/server")))
         keys = site.run(machine, "cd /srv/root; find cluster -name key.pem -o -name contents.key")
         assert keys == f"cluster/servers/{server}/key.pem\n"
-    until(lambda: site.attempt("admin", "QUNFS_TCP=1 qunfs status /run/work/c --check").returncode == 0)
+    eventually(lambda: site.attempt("admin", "QUNFS_TCP=1 qunfs status /run/work/c --check").returncode == 0)
 
 
 def listens(log: str) -> bool:
@@ -74,6 +77,7 @@ def test_compose(site: Site) -> None:
     assert_cluster(site, list(file["services"]))
 
 
+@pytest.mark.skipif(not OPEN_TO_ALL, reason="the user of the pods cannot read this installation")
 def test_kubernetes(site: Site) -> None:
     import kubernetes_validate
 

@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from tests.deploy.site import DOCS, PATIENCE_S, Site, needs_fuse
+from tests.deploy.site import DOCS, PATIENCE_S, Site
+from tests.support.programs import needs_fuse
 
 PAGE = DOCS / "operations.md"
 STEP = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)

@@ -1,6 +1,7 @@
 """Processes in the background: where they listen, what they tell on SIGUSR1, and how they are found."""
 
-from tests.deploy.site import Site, needs_fuse, until
+from tests.deploy.site import Site
+from tests.support.programs import eventually, needs_fuse
 
 
 @needs_fuse
@@ -10,11 +11,11 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
 
     run("qunfs init c -b 0 --contents replicated; qunfs up c --durability async; qunfs mount c /mnt; echo 1 >/mnt/f")
     run("qunfs nfs c --client client-2 >c/log/nfs.log 2>&1 &")
-    until(lambda: run("ls c/run").count(".json") == 3)
+    eventually(lambda: run("ls c/run").count(".json") == 3)
     pids = run(r"cat c/run/*.pid; ls c/run | sed -n 's/mount-\(.*\).json/\1/p'").split()
     assert len(pids) == 4
     run(f"kill -USR1 {' '.join(pids)}")
-    until(lambda: run("cat c/log/*").count("end of process") == 4)
+    eventually(lambda: run("cat c/log/*").count("end of process") == 4)
     assert "in BlockService.step" in run("cat c/log/server-0.log")
     for log in ("mount-mnt", "nfs"):
         assert "task qunfs.cli.client_process.stop_on_signals" in run(f"cat c/log/{log}.log")

@@ -2,19 +2,18 @@
 
 import contextlib
 import os
-import signal
 import subprocess
 import sys
 import tempfile
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
 from qunfs import cluster, mounts, processes
 from qunfs.fuse_client.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
+from tests.support.programs import QUNFS, eventually, stopped
 
 PATIENCE_S = 120.0
 HANG_S = 900.0
@@ -25,17 +24,10 @@ _numbers = count()
 
 def qunfs(*words: str | Path, code: int = 0) -> str:
     """What a command says, which must end with this exit code."""
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
+    command = [*QUNFS, *map(str, words)]
     ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
     assert ended.returncode == code, ended.stdout + ended.stderr
     return ended.stdout + ended.stderr
-
-
-def until(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < end, "it never happened"
-        time.sleep(0.02)
 
 
 def fsync(path: Path) -> None:
@@ -48,17 +40,6 @@ def fsync(path: Path) -> None:
 
 def names(directory: Path) -> list[str]:
     return sorted(os.listdir(directory))
-
-
-@contextlib.contextmanager
-def stopped(*pids: int) -> Iterator[None]:
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        for pid in pids:
-            os.kill(pid, signal.SIGCONT)
 
 
 class Mount:
@@ -89,7 +70,7 @@ class Mount:
         if self.process.poll() is not None:
             self.kill()
             self._spawn()
-        until(lambda: "ready\n" in self.log.read_text() or self.process.poll() is not None)
+        eventually(lambda: "ready\n" in self.log.read_text() or self.process.poll() is not None)
         assert self.process.poll() is None, self.log.read_text()
         self._home.mkdir(exist_ok=True)
 
@@ -118,7 +99,7 @@ class Mount:
     def delegated(self) -> Path:
         """A new directory that is delegated to this mount, and known to the replicas."""
         self.start()
-        until(self.gathers)
+        eventually(self.gathers)
         made = self._home / f"d{next(_numbers)}"
         made.mkdir()
         made.chmod(0o777)

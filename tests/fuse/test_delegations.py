@@ -14,9 +14,10 @@ import pytest
 from qunfs.delegation.tenure import UPDATES_BEFORE
 from qunfs.driver.wall_clock import WALL
 from tests.fuse.conftest import as_user, refused
-from tests.fuse.holders import ASKING, fsync, names, running_site, stopped, until
+from tests.fuse.holders import ASKING, fsync, names, running_site
 from tests.fuse.lingering import AGO_MAX
 from tests.fuse.test_many_mounts import at_once
+from tests.support.programs import eventually, stopped
 
 HERE = "queries answered here"
 TIME_NS = 1_000_000_000_123_456_789
@@ -59,16 +60,16 @@ def mode_of(path):
 def test_what_a_mount_keeps_changing_is_delegated_to_it(gatherer, other):
     here = gatherer.delegated() / "theirs"
     other.view(here).mkdir()
-    until(gatherer.gathers)
+    eventually(gatherer.gathers)
     here.chmod(0o700)
     assert not gatherer.unsent()
-    until(lambda: os.utime(here) or gatherer.unsent())
+    eventually(lambda: os.utime(here) or gatherer.unsent())
 
 
 def test_nodeleg_and_a_time_out_of_zero_turn_delegations_off(site, other):
     for mount in (site.mount("nodeleg"), other):
         assert not any(mount.gathers() for _ in range(UPDATES_BEFORE))
-        until(lambda mount=mount: mount.counter("updates") >= 2 * UPDATES_BEFORE)
+        eventually(lambda mount=mount: mount.counter("updates") >= 2 * UPDATES_BEFORE)
         assert not mount.counter("leases")
 
 
@@ -81,7 +82,7 @@ def test_the_holder_answers_without_asking(default, use):
     here = default.delegated()
     (here / "f").write_text("text")
     before = default.counter(HERE)
-    until(lambda: [use(here) for _ in range(20)] and default.counter(HERE) > before + 200)
+    eventually(lambda: [use(here) for _ in range(20)] and default.counter(HERE) > before + 200)
 
 
 def test_the_holder_sees_what_another_mount_has_completed(holder, other):
@@ -95,7 +96,7 @@ def test_the_holder_sees_what_another_mount_has_completed(holder, other):
     assert (here / "f").read_text() == ""
     assert (here / "new").is_dir()
     assert names(here) == ["f", "new"]
-    until(lambda: holder.counter("leases recalled") > recalled)
+    eventually(lambda: holder.counter("leases recalled") > recalled)
 
 
 def test_reading_takes_nothing_from_the_holder(gatherer, other):
@@ -116,7 +117,7 @@ def test_a_stopped_holder_is_waited_out_and_knows_it(default, other):
     with stopped(default.process.pid):
         other.view(here / "new").mkdir()
     assert (here / "new").is_dir()
-    until(lambda: default.counter("leases recalled") > recalled)
+    eventually(lambda: default.counter("leases recalled") > recalled)
 
 
 def test_an_acknowledged_name_is_at_the_replicas(default, other):
@@ -154,7 +155,7 @@ def test_gathered_changes_leave_by_themselves(site, other, options):
         before = mount.journal.read_bytes()
         os.fchmod(file.fileno(), 0o604)
         assert mount.journal.read_bytes() != before
-        until(lambda: other.view(path).exists() and mode_of(other.view(path)) == 0o604)
+        eventually(lambda: other.view(path).exists() and mode_of(other.view(path)) == 0o604)
     mount.kill()
 
 
@@ -219,7 +220,7 @@ def test_changes_show_in_their_order(gatherer, other):
         return len(later) == total
 
     assert at_once([make, partial(until, has_all)]) == [None, None]
-    until(lambda: gatherer.counter("updates gathered") >= gathered + total)
+    eventually(lambda: gatherer.counter("updates gathered") >= gathered + total)
 
 
 @pytest.mark.parametrize("how", ["file", "directory", "sync", "umount"])
@@ -314,7 +315,7 @@ def test_a_write_that_is_reported_late_keeps_its_mtime_and_not_its_ctime(site, d
         with (mount.path / mount.client / "late").open("wb", buffering=0) as file:
             file.write(b"text")
             written = os.fstat(file.fileno()).st_mtime_ns
-            until(lambda written=written: WALL.now() > written + 20_000_000)
+            eventually(lambda written=written: WALL.now() > written + 20_000_000)
         seen = default.view(mount.path / mount.client / "late").stat()
         assert (seen.st_mtime_ns, seen.st_ctime_ns > written) == (written, is_late)
 

@@ -11,9 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.fuse.conftest import refused
-from tests.fuse.holders import ASKING, fsync, names, qunfs, running_site, stopped, until
+from tests.fuse.holders import ASKING, fsync, names, qunfs, running_site
 from tests.fuse.test_full_disk import disk, switch_of
 from tests.fuse.test_journal import SEALED
+from tests.support.programs import eventually, stopped
 
 
 @pytest.fixture(scope="module")
@@ -125,7 +126,7 @@ def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, ot
     with ThreadPoolExecutor(1) as pool, site.without_quorum():
         pool.submit(os.truncate, f"/proc/self/fd/{found}", 3)
         try:
-            until(holder.unsent)
+            eventually(holder.unsent)
         finally:
             holder.kill()
             os.close(found)
@@ -176,7 +177,7 @@ def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
         removed.write(b" and more")
     fsync(here)
     assert other.view(here / "saved").stat().st_size == len("old removed and more")
-    until(lambda: holder.counter("updates refused") >= 2)
+    eventually(lambda: holder.counter("updates refused") >= 2)
     assert "refused" in qunfs("status", site.cluster.directory)
 
 

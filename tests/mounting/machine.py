@@ -10,12 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.namespaces import with_own_mounts
+
 PATIENCE_S = 180
 NOBODY = 65534
 AS_NOBODY = f"setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups"
 
 _FURNISH = """
-umount -alicn -t fuse,fuse.qunfs || true  # copies would keep the mounts of other tests alive
 mkdir own; mount -n -t tmpfs none own; mkdir own/real own/sbin
 mount -n -t tmpfs -o mode=755 none /run
 mount --bind /sbin own/real; ln -s "$PWD"/own/real/* own/sbin; rm -f own/sbin/mount.*; mount --bind own/sbin /sbin
@@ -45,9 +46,8 @@ class Machine:
 
 @contextmanager
 def own_machine(home: Path) -> Iterator[Machine]:
-    command = ["unshare", "--mount", "--propagation=private", "sh", "-ec", _FURNISH]
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    with subprocess.Popen(command, cwd=home, text=True, **pipes) as holder:
+    with subprocess.Popen(with_own_mounts(_FURNISH), cwd=home, text=True, **pipes) as holder:
         if holder.stdout.readline() != "ready\n":
             pytest.skip(f"needs a mount namespace of its own: {holder.stderr.read().strip()}")
         yield Machine(holder.pid, home)

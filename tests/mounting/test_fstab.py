@@ -15,8 +15,9 @@ from qunfs import mounts, processes
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.cli import mount_helper
 from tests.mounting.machine import AS_NOBODY, NOBODY, PATIENCE_S, Machine, own_machine
+from tests.support.programs import eventually, needs_fuse
 
-pytestmark = pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs FUSE")
+pytestmark = needs_fuse
 
 GENERATOR = Path("/lib/systemd/system-generators/systemd-fstab-generator")
 MANUAL = Path(__file__).parents[2] / "docs/mounting.md"
@@ -39,9 +40,10 @@ def installed(system: System) -> Iterator[Machine]:
 
 
 @pytest.fixture
-def machine(installed: Machine) -> Iterator[Machine]:
+def machine(installed: Machine, system: System) -> Iterator[Machine]:
     yield installed
     installed.run("umount -al -t fuse.qunfs")
+    eventually(lambda: not mounts.records(system.cluster))
 
 
 @pytest.fixture

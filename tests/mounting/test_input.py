@@ -19,6 +19,7 @@ from qunfs.cli.outline import outline
 from qunfs.cluster import Cluster, changing, tables
 from qunfs.cluster.file import text_of
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import QUNFS
 
 SAVED = {
     **{name: lambda text, name=name: f"# Jörg\n{text}".encode(name) for name in ("utf-8-sig", "utf-16-be", "cp1252")},
@@ -50,7 +51,7 @@ def loaded(directory: Path, saved: bytes) -> Cluster:
 
 
 def qunfs(*words: object, stdout: object = subprocess.PIPE) -> subprocess.CompletedProcess:
-    command = [sys.executable, "-m", "qunfs.cli.main", *words]
+    command = [*QUNFS, *words]
     environment = os.environ | {"PYTHONUNBUFFERED": ""}
     return subprocess.run(command, stdout=stdout, stderr=subprocess.PIPE, env=environment, timeout=120)
 

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,12 +19,11 @@ from qunfs.fuse_client import interrupts
 from qunfs.fuse_client.cheap_lock import CheapLock
 from qunfs.protocol.model.errors import LocalError
 from tests.mounting.machine import PATIENCE_S
+from tests.support.programs import needs_fuse, stopped
 
 
 @pytest.fixture(scope="module")
 def system() -> Iterator[System]:
-    if not os.access("/dev/fuse", os.W_OK):
-        pytest.skip("needs FUSE")
     with temporary_replicas(0, "async", contents="replicated") as system:
         yield system
 
@@ -51,15 +49,12 @@ def softly(system: System, options: str) -> Iterator[None]:
 
 
 def fail_without(pid: int, *calls: Callable) -> None:
-    with ThreadPoolExecutor(len(calls)) as threads:
-        os.kill(pid, signal.SIGSTOP)
-        try:
-            errors = [future.exception(PATIENCE_S) for future in list(map(threads.submit, calls))]
-        finally:
-            os.kill(pid, signal.SIGCONT)
+    with ThreadPoolExecutor(len(calls)) as threads, stopped(pid):
+        errors = [future.exception(PATIENCE_S) for future in list(map(threads.submit, calls))]
     assert [error and error.errno for error in errors] == [errno.EIO] * len(calls)
 
 
+@needs_fuse
 def test_waits_for_gathered_updates_block_servers_and_replicas_end(system: System) -> None:
     top, data = system.mountpoint, os.urandom(100_000)
     replica = processes.replica_pid(system.cluster, 0)

@@ -15,6 +15,7 @@ import qunfs
 from qunfs import native
 from qunfs.bench.system import temporary_directory
 from tests.packaging.environments import Environment, build, run
+from tests.support.namespaces import with_own_mounts
 
 BUILT = (native.BUILDS / native.digest()).is_dir()
 RELEASE = f"qunfs-{qunfs.__version__}"
@@ -40,8 +41,9 @@ def place() -> Iterator[Path]:
 def source(place: Path) -> Path:
     """The sdist, unpacked."""
     checkout = place / "checkout"
+    being_written = shutil.ignore_patterns("*.pyc.*")  # by the processes of other tests
     for folder in ("qunfs", "scripts", "server", "bench", "fuse_client"):
-        shutil.copytree(native.ROOT / folder, checkout / folder)
+        shutil.copytree(native.ROOT / folder, checkout / folder, ignore=being_written)
     for file in filter(Path.is_file, native.ROOT.iterdir()):
         shutil.copy(file, checkout)
     (checkout / "qunfs/deploy/new").mkdir(parents=True)
@@ -77,7 +79,7 @@ def names_in(wheel: Path) -> set[str]:
 
 def as_ordinary_user(installed: Environment, scratch: Path, mode: str) -> list[str | Path]:
     """What to put before a command, for a mount namespace of its own in which /dev/fuse has that mode."""
-    words = ["unshare", "--mount", "--propagation=private", "sh", "-c", OWN_DEVICE % mode, scratch, *AS_NOBODY]
+    words = [*with_own_mounts(OWN_DEVICE % mode), scratch, *AS_NOBODY]
     tried = subprocess.run([*words, installed.python, "-c", ""], capture_output=True, text=True, cwd="/")
     if tried.returncode != 0:
         pytest.skip(f"cannot be another user in a mount namespace: {tried.stderr.strip()}")

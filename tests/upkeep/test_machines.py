@@ -3,9 +3,7 @@
 import io
 import shutil
 import subprocess
-import sys
 import tarfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,6 +14,7 @@ from qunfs.bench.system import temporary_directory
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.placing import preference
 from qunfs.cluster import Cluster, bundling
+from tests.support.programs import QUNFS, eventually
 from tests.upkeep.house import House, User, total
 
 TEXT = b"for clients only, " * 40_000
@@ -52,13 +51,10 @@ def test_servers_have_neither_key_nor_text(machines: Machines) -> None:
 
 def test_an_nfs_server_is_seen_from_another_machine(machines: Machines) -> None:
     words = ["nfs", machines["nfs"].cluster.directory, "--listen", "127.0.0.1:0", "--wait", "120"]
-    with subprocess.Popen([sys.executable, "-m", "qunfs.cli.main", *words]) as nfs:
+    with subprocess.Popen([*QUNFS, *words]) as nfs:
         try:
-            end = time.monotonic() + 120
-            while not (seen := machines["keeper"].json("status")["other_mounts"]):
-                assert nfs.poll() is None
-                assert time.monotonic() < end
-                time.sleep(0.5)
+            seen = eventually(lambda: nfs.poll() is not None or machines["keeper"].json("status")["other_mounts"])
+            assert nfs.poll() is None
         finally:
             nfs.kill()
     assert [(one["client"], one["pid"]) for one in seen] == [("client-2", nfs.pid)]

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.watching.tools import PATIENCE_S, ROOT, eventually
+from tests.support.programs import eventually
+from tests.watching.tools import PATIENCE_S, ROOT
 
 PROGRAMS = ROOT / "build/prometheus"
 MONITORING = ROOT / "qunfs/deploy/monitoring"

@@ -24,7 +24,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.quorum import threshold
-from tests.watching.tools import ASYNC, QUNFS, eventually, fits, frozen, here, restart, restart_with_a_wrong_clock, told
+from tests.support.programs import QUNFS, eventually, stopped
+from tests.watching.tools import ASYNC, fits, here, restart, restart_with_a_wrong_clock, told
 
 ROOT_USER = Credentials(0, 0)
 
@@ -135,7 +136,7 @@ def test_each_reason_for_silence_is_named(six: Cluster, patient: None) -> None:
     restart_with_a_wrong_clock(six, 4, 900)
     status = ("status", six.directory, "--client", "new")
     wanted = [None, "time-out", "wrong certificate", "another cluster.toml", "clock", None]
-    with frozen(processes.replica_pid(six, 1)):
+    with stopped(processes.replica_pid(six, 1)):
         eventually(lambda: [row["cause"] for row in told(*status)["replicas"]], wanted.__eq__)
     processes.stop(six, [1])
     code, text = eventually(lambda: here(*status), lambda done: "3 of 6" in done[1])

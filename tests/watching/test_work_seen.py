@@ -23,20 +23,9 @@ from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.cluster import changing
 from qunfs.metrics.address import parse
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import QUNFS, eventually, needs_fuse, stopped
 from tests.watching.prometheus import MONITORING, PROGRAMS, address_in, get, scraping
-from tests.watching.tools import (
-    ASYNC,
-    PATIENCE_S,
-    QUNFS,
-    eventually,
-    fits,
-    frozen,
-    here,
-    needs_fuse,
-    restart,
-    restart_with_a_wrong_clock,
-    told,
-)
+from tests.watching.tools import ASYNC, PATIENCE_S, fits, here, restart, restart_with_a_wrong_clock, told
 
 pytestmark = needs_fuse
 
@@ -58,9 +47,7 @@ def page_of(system: System, server: int) -> str:
 
 
 def figure(address: str, name: str) -> float:
-    (value,) = re.findall(
-        rf"^qunfs_{name}{{.*}} (\S+)$", eventually(lambda: get(address), lambda got: got[0] == 200)[1], re.M
-    )
+    (value,) = eventually(lambda: re.findall(rf"^qunfs_{name}{{.*}} (\S+)$", get(address)[1], re.M))
     return float(value)
 
 
@@ -202,7 +189,7 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
         for address in (replicas[0], *clients):
             subprocess.run([PROGRAMS / "promtool", "check", "metrics"], input=get(address)[1], text=True, check=True)
         assert figure(clients[1], "client_nfs_connections") == 0
-        with frozen(block_pid(made, 2)):
+        with stopped(block_pid(made, 2)):
             assert figure(replicas[2], "blocks_up") == 0
 
         def panels() -> dict[str, float]:
@@ -222,7 +209,7 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
                 assert query(f"last_over_time({name}[10m])"), name
             processes.kill(made, 0)
             eventually(firing, {"ClockOff", "ReplicaDown"}.__eq__)
-            with frozen(processes.replica_pid(made, 1)):
+            with stopped(processes.replica_pid(made, 1)):
                 eventually(firing, {"ClockOff", "ReplicaDown", "TooManyFaults", "MountWaiting"}.__eq__)
                 eventually(panels, lambda shown: shown["Replicas ready"] == 4 and shown["Mounts waiting"] > 0)
             eventually(firing, {"ClockOff", "ReplicaDown"}.__eq__)

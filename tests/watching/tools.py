@@ -1,12 +1,7 @@
 """What the tests of status, top, inspect, trace and the metrics share."""
 
-import contextlib
 import json
 import os
-import signal
-import sys
-import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +16,6 @@ from tests.support.other_clock import AHEAD_S
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 90.0
 ASYNC = ["--durability", "async"]
-QUNFS = [sys.executable, "-m", "qunfs.cli.main"]
-needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs FUSE")
 
 
 def here(*words: object) -> tuple[int, str]:
@@ -36,27 +29,9 @@ def told(*words: object) -> Any:
     return json.loads(here(*words, "--json")[1])
 
 
-def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:
-    end = time.monotonic() + PATIENCE_S
-    while not is_right(seen := look()):
-        assert time.monotonic() < end, seen
-        time.sleep(0.2)
-    return seen
-
-
 def fits(text: str) -> bool:
     """Commands to be copied are as long as their paths."""
     return all(len(line) <= 80 for line in text.splitlines() if ": qunfs " not in line)
-
-
-@contextlib.contextmanager
-def frozen(pid: int | None) -> Iterator[None]:
-    assert pid
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
 
 
 def restart(made: Cluster, server: int, *arguments: str, module: str = processes.SERVE) -> None:

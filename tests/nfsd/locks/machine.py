@@ -5,10 +5,8 @@ import ctypes
 import os
 import signal
 import subprocess
-import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -17,17 +15,10 @@ import trio
 
 from qunfs import cluster
 from tests.nfsd.locks.client import PATIENCE_S
+from tests.support.namespaces import with_own_mounts
+from tests.support.programs import QUNFS, eventually
 
-QUNFS = (sys.executable, "-m", "qunfs.cli.main")
-_APART = ("unshare", "--net", "--mount", "--propagation", "private", "sh", "-ec")
 _FURNISH = "busybox ip link set lo up; mount -n -t tmpfs run /run; echo ready; exec cat"
-
-
-def eventually(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 class Running:
@@ -109,7 +100,7 @@ class Machine:
 @contextlib.contextmanager
 def machine_apart(folder: Path) -> Iterator[Machine]:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-    with subprocess.Popen([*_APART, _FURNISH], text=True, **pipes) as holder:
+    with subprocess.Popen(with_own_mounts(_FURNISH, "--net"), text=True, **pipes) as holder:
         if (said := holder.stdout.readline().strip()) != "ready":
             pytest.skip(f"port 111 is used only in namespaces of the test's own, which need root and busybox: {said}")
         machine = Machine(folder, holder.pid)

@@ -7,7 +7,8 @@ import pytest
 
 from tests.nfsd.guest import HOST, booted, require
 from tests.nfsd.locks.client import DENIED, GRACE, GRANTED, Client
-from tests.nfsd.locks.machine import eventually, machine_apart
+from tests.nfsd.locks.machine import machine_apart
+from tests.support.programs import eventually
 
 PROGRAMS = ("rpcbind", "rpc.statd", "sm-notify", "mount.nfs", "flock", "perl", "/etc/netconfig")
 SEEN_AS = "127.0.0.15"

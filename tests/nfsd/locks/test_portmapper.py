@@ -8,7 +8,9 @@ import pytest
 from qunfs.nfsd.xdr import uints
 from tests.nfsd.guest_image import UNPACKED, find
 from tests.nfsd.locks.client import GRANTED, NLM, PORTMAP, Client
-from tests.nfsd.locks.machine import eventually, machine_apart
+from tests.nfsd.locks.machine import machine_apart
+from tests.support.namespaces import with_own_mounts
+from tests.support.programs import eventually
 
 SERVED = {f"{what} 2049" for what in ("100003 3 tcp", "100005 3 tcp", "100021 4 tcp", "100024 1 tcp")}
 SERVED |= {"100021 4 udp 2049", "100024 1 udp 2049"}
@@ -34,7 +36,7 @@ def debians(program: str) -> list[str]:
         mkdir -p /run/rpcbind
         LD_LIBRARY_PATH='{UNPACKED}/usr/lib/x86_64-linux-gnu:{UNPACKED}/lib/x86_64-linux-gnu' exec "$@"
     """
-    return ["unshare", "--mount", "sh", "-ec", script, find("/etc/netconfig").read_text(), str(find(program))]
+    return [*with_own_mounts(script), find("/etc/netconfig").read_text(), str(find(program))]
 
 
 def rpcinfo(machine, *words: str) -> str:

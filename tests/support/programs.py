@@ -1,0 +1,37 @@
+"""Running qunfs as real processes: starting them, holding them still, and waiting for what they do."""
+
+import contextlib
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+QUNFS = (sys.executable, "-m", "qunfs.cli.main")
+PATIENCE_S = 240.0
+
+needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs FUSE")
+
+
+def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:
+    """What ``look`` returns, as soon as that is right."""
+    end = time.monotonic() + PATIENCE_S
+    while True:
+        began = time.monotonic()
+        if is_right(seen := look()):
+            return seen
+        assert began < end, f"gave up waiting; last seen: {seen}"
+        time.sleep(min(0.2, 0.02 + 4 * (time.monotonic() - began)))  # a costly look leaves the processor to others
+
+
+@contextlib.contextmanager
+def stopped(*pids: int) -> Iterator[None]:
+    """These processes stand still within the block."""
+    with contextlib.ExitStack() as stack:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            stack.callback(os.kill, pid, signal.SIGCONT)
+        yield
