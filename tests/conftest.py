@@ -41,6 +41,11 @@ LONGEST: Final = (
     "tests/faults/test_running.py",
     "tests/cli/test_end_to_end.py",
     "tests/cli/test_members.py",
+    "tests/deploy/",
+    "tests/packaging/test_installed.py",
+    "tests/contents/test_acceptance.py",
+    "tests/watching/",
+    "tests/upkeep/",
     "tests/apps/",
     "tests/cli/bench/",
     "tests/bench/",
@@ -57,6 +62,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
+    if worker := os.environ.get("PYTEST_XDIST_WORKER"):
+        os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
+
+
+def ports_of(worker: int, workers: int) -> str:
+    """A range for each process, or one would take the ports of servers that another has stopped or not yet started."""
+    shares = min(workers, 24)
+    size = (32768 - 20000) // shares
+    first = 20000 + worker % shares * size
+    return f"{first}-{first + size - 200}"  # block servers listen some 100 ports further up
 
 
 def group_of(nodeid: str) -> str:
@@ -66,7 +81,7 @@ def group_of(nodeid: str) -> str:
         return nodeid
     if file.startswith("tests/posix/"):  # all that works in one place shares that
         return next((f"posix {place}" for place in ("mount", "replicated") if f"[{place}" in test), "posix plain")
-    return file
+    return "tests/upkeep/" if file.startswith("tests/upkeep/") else file  # its files share one cluster
 
 
 @pytest.hookimpl(optionalhook=True)

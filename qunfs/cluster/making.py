@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import shutil
 import time
 from collections.abc import Iterator, Sequence
@@ -90,14 +91,27 @@ def check_address(host: str, port: int) -> None:
         raise LocalError(f"server address {host}:{port}: give host:port with a port from 1 to 65535")
 
 
+def _port_range(count: int) -> range:
+    """The ports of a cluster that is down look free, so those who share a machine can each set a range of their own."""
+    given = os.environ.get("QUNFS_PORTS")
+    if not given:
+        return _PORTS
+    found = re.fullmatch("([1-9][0-9]{0,4})-([0-9]{1,5})", given)
+    ports = range(int(found[1]), int(found[2]) + 1) if found else range(0)
+    if len(ports) < count or ports.stop > 65536:
+        raise LocalError(f"QUNFS_PORTS={given!r}: give a range of at least {count} ports, such as 20000-20999")
+    return ports
+
+
 def _free_addresses(count: int) -> list[tuple[str, int]]:
     """Neighbouring loopback ports that nobody listens on."""
+    ports = _port_range(count)
     for _ in range(200):
-        first = random.randrange(_PORTS.start, _PORTS.stop - count)  # noqa: S311 - only to avoid other clusters
+        first = random.randrange(ports.start, ports.stop - count + 1)  # noqa: S311 - only to avoid other clusters
         if all(is_free(port) for port in range(first, first + count)):
             return [("127.0.0.1", port) for port in range(first, first + count)]
     raise LocalError(
-        f"no {count} free neighbouring ports from {_PORTS.start} to {_PORTS.stop - 1}; give --servers host:port"
+        f"no {count} free neighbouring ports from {ports.start} to {ports.stop - 1}; give --servers host:port"
     )
 
 

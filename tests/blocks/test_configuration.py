@@ -6,7 +6,7 @@ import tarfile
 import pytest
 
 from qunfs import cluster
-from qunfs.cluster import bundling, changing
+from qunfs.cluster import bundling, changing, making
 from qunfs.cluster.successor import successor
 from qunfs.protocol.model.errors import LocalError
 
@@ -51,6 +51,16 @@ def test_block_ports_avoid_others_and_follow_a_move(tmp_path):
     assert [server.block_port for server in made.servers] == [9101, 9200, 65435, 32660]
     assert changing.rotate_server(tmp_path, 0).servers[0].block_port == 9101
     assert changing.rotate_server(tmp_path, 0, ("d", 7000)).servers[0].block_port == 7100
+
+
+def test_ports_come_from_the_range_that_is_given(tmp_path, monkeypatch):
+    monkeypatch.setattr(making, "is_free", lambda _: True)
+    for wrong in ("many", "9000-9004", "0-99", "65000-65536"):
+        monkeypatch.setenv("QUNFS_PORTS", wrong)
+        with pytest.raises(LocalError, match="at least 6 ports"):
+            cluster.create(tmp_path)
+    monkeypatch.setenv("QUNFS_PORTS", "9000-9005")
+    assert [server.port for server in cluster.create(tmp_path).servers] == list(range(9000, 9006))
 
 
 def test_the_key_cannot_change(made):

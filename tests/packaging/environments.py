@@ -13,11 +13,11 @@ from packaging.requirements import Requirement
 
 
 def run(*words: str | Path, cwd: str | Path = "/", code: int = 0, **environment: str) -> str:
-    """All that a program says, which must end with ``code``; it gets nothing of the tests' environment."""
+    """All that a program says, which must end with ``code``; it gets next to nothing of the tests' environment."""
     done = subprocess.run(
         words,
         cwd=cwd,
-        env={"PATH": os.environ["PATH"], "LANG": "C.UTF-8", **environment},
+        env={"PATH": os.environ["PATH"], "QUNFS_PORTS": os.getenv("QUNFS_PORTS", ""), "LANG": "C.UTF-8", **environment},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
