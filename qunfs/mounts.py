@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from qunfs import whereabouts
 from qunfs.fuse_checks import fusermount, require_fusermount
+from qunfs.paths import write_draft
 from qunfs.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
 from qunfs.protocol.model.errors import LocalError
 
@@ -63,7 +64,7 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
     path = _record_file(cluster, record.pid)
     path.parent.mkdir(exist_ok=True)
     draft = path.with_suffix(".draft")
-    draft.write_text(json.dumps(asdict(record)))
+    write_draft(draft, json.dumps(asdict(record)))
     draft.replace(path)
 
 

@@ -1,7 +1,9 @@
-"""Paths as users give them, and names that are to last."""
+"""Paths as users give them, names that are to last, and what root makes in another user's directory."""
 
+import contextlib
 import os
 from pathlib import Path
+from typing import BinaryIO
 
 from qunfs.protocol.model.errors import LocalError
 
@@ -21,3 +23,46 @@ def sync_directory(directory: Path) -> None:
         os.fsync(opened)
     finally:
         os.close(opened)
+
+
+def give_to_owner(path: Path) -> None:
+    """Have what root has made belong to the owner of the directory that it is in, whose processes are to use it."""
+    if os.geteuid() == 0:
+        owner = path.parent.stat()
+        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+def is_root_visiting(directory: Path) -> bool:
+    """Whether this is root, and the directory another user's.  Raises OSError."""
+    return os.geteuid() == 0 and directory.stat().st_uid != 0
+
+
+def make_folder(path: Path) -> None:
+    """Unless it is there; for the owner of its parent, where the file system has owners.  Raises OSError."""
+    if not path.is_dir():
+        path.mkdir(parents=True, exist_ok=True)
+        with contextlib.suppress(OSError):
+            give_to_owner(path)
+
+
+def write_draft(path: Path, text: str) -> None:
+    """A new file, in place of whatever has the name: that may be another user's link.  Raises OSError."""
+    path.unlink(missing_ok=True)
+    with path.open("x", encoding="utf-8") as file:
+        file.write(text)
+
+
+def open_log(path: Path) -> BinaryIO:
+    """For appending.  Root follows no link of another user's, and leaves a new log to that user.
+
+    Raises OSError or LocalError.
+    """
+    make_folder(path.parent)
+    if not is_root_visiting(path.parent):
+        return path.open("ab")
+    if path.is_symlink():
+        raise LocalError(f"{path}: root does not log through a link in another user's folder; remove the link")
+    with contextlib.suppress(OSError):
+        path.touch(exist_ok=False)
+        give_to_owner(path)
+    return open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o666), "ab")

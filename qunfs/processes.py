@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs import whereabouts
-from qunfs.paths import absolute
+from qunfs.paths import absolute, make_folder, open_log, write_draft
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -184,8 +184,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     log = server_log(cluster, server)
     command = [sys.executable, "-m", *module.split(), str(cluster.directory), "--server", str(server), *arguments]
     with _writing(cluster):
-        log.parent.mkdir(parents=True, exist_ok=True)
-        output = log.open("ab")
+        output = open_log(log)
     with output:
         child = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
@@ -323,14 +322,14 @@ def _enter(cluster: "Cluster", server: int, pid: int) -> int:
     """Name the process that runs a replica, unless another one does; whichever it is then."""
     path = _pid_file(cluster, server)
     with _writing(cluster):
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(path.parent)
     with _writing(cluster), _pid_files(cluster):
         running = replica_pid(cluster, server)
         if running is not None and running != pid:
             return running
         draft = path.with_name(f"{path.name}.{os.getpid()}")
         try:
-            draft.write_text(f"{pid}\n", "ascii")
+            write_draft(draft, f"{pid}\n")
             draft.replace(path)  # in one step: a reader never sees half a number
         except OSError:  # a full disk; after a crash the old file is still there and takes another number
             draft.unlink(missing_ok=True)

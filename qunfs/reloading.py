@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs import processes, whereabouts
+from qunfs.paths import write_draft
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
     path = _word_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
     draft = path.with_name(f"{path.name}.{os.getpid()}")
-    draft.write_text(json.dumps(asdict(word)))
+    write_draft(draft, json.dumps(asdict(word)))
     draft.replace(path)
 
 

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from qunfs.paths import make_folder
+
 _DELETED: Final = " (deleted)"
 
 _held: dict[Path, int] = {}
@@ -16,11 +18,8 @@ _held: dict[Path, int] = {}
 
 def hold(run: Path) -> None:
     """Keep a run directory open for as long as this process lives."""
-    with contextlib.suppress(OSError):
-        run.mkdir()
-        owner = run.parent.stat()  # a mount of root's may come before the owner's servers
-        os.chown(run, owner.st_uid, owner.st_gid, follow_symlinks=False)
     with contextlib.suppress(OSError):  # it is known by its command line then
+        make_folder(run)
         _held[run] = os.open(run, os.O_PATH | os.O_DIRECTORY)
 
 

@@ -12,6 +12,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from qunfs.paths import give_to_owner
+
 LIMIT_VARIABLE: Final = "QUNFS_LOG_MB"
 MEGABYTES: Final = 10
 OLDER_KEPT: Final = 3
@@ -51,6 +53,7 @@ class _LogFile:
             if os.path.sameopenfile(1, 2):
                 os.dup2(fresh.fileno(), 1)
             os.dup2(fresh.fileno(), 2)
+        give_to_owner(Path(self._path))
 
 
 @cache

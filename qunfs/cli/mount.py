@@ -12,6 +12,7 @@ import typer
 from qunfs.cli.mount_reports import ANY_PATH, await_word
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import say
+from qunfs.paths import open_log
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -85,9 +86,8 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
     the kernel lets only the automounter's group touch the mount point.
     """
     read_end, write_end = os.pipe()
-    request.log.parent.mkdir(parents=True, exist_ok=True)
     command = [sys.executable, "-m", "qunfs.cli.main", *request.arguments(), "--report-to", str(write_end)]
-    with request.log.open("ab") as log, open(read_end, errors=ANY_PATH) as reports:
+    with open_log(request.log) as log, open(read_end, errors=ANY_PATH) as reports:
         logged = log.tell()
         child = subprocess.Popen(
             command,

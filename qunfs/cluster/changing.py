@@ -18,7 +18,7 @@ from typing import Any
 from qunfs.cluster import keys
 from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
 from qunfs.cluster.file import load, text_of
-from qunfs.cluster.keys import PRIVATE, give_to_owner, new_certificate, new_mac_key
+from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
 from qunfs.cluster.making import check_address, check_name, common_name
 from qunfs.cluster.model import (
     CLIENTS_MAX,
@@ -34,7 +34,7 @@ from qunfs.cluster.model import (
 )
 from qunfs.cluster.saved_text import decoded
 from qunfs.net.tls import Peer
-from qunfs.paths import sync_directory
+from qunfs.paths import give_to_owner, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 

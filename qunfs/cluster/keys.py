@@ -5,6 +5,8 @@ import ssl
 from pathlib import Path
 from typing import Final
 
+from qunfs.paths import give_to_owner
+
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """What a principal's keys may consist of; the certificate, by which they are known, comes last."""
 
@@ -48,10 +50,3 @@ def replace(path: Path, text: str, mode: int = 0o600) -> None:
     except BaseException:
         draft.unlink(missing_ok=True)
         raise
-
-
-def give_to_owner(path: Path) -> None:
-    """Have what root has made belong to the owner of the directory that it is in, whose processes are to read it."""
-    if os.geteuid() == 0:
-        owner = path.parent.stat()
-        os.chown(path, owner.st_uid, owner.st_gid)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from qunfs import cluster
+from qunfs import cluster, mounts, paths
 from qunfs.cli.deploy import Kind, deploy
 from qunfs.protocol.model.errors import LocalError
 
@@ -119,3 +119,17 @@ def test_logrotate_needs_to_send_no_signal(made: Path, tmp_path: Path) -> None:
         ["before"],
         ["after"],
     ]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(made: Path, tmp_path: Path) -> None:
+    os.chown(made, 1, 1)
+    paths.open_log(made / "log/new.log").close()
+    paths.make_folder(made / "run")
+    assert {(made / name).stat().st_uid for name in ("log", "log/new.log", "run")} == {1}
+    for name in ("log/linked.log", "run/mount-7.draft"):
+        (made / name).symlink_to(tmp_path / "elsewhere")
+    with pytest.raises(LocalError, match="remove the link"):
+        paths.open_log(made / "log/linked.log")
+    mounts.write_record(cluster.load(made), mounts.MountRecord(7, "/m", "client-1", "", "", 0))
+    assert not (tmp_path / "elsewhere").exists()
