@@ -53,9 +53,9 @@ def progress(server: int, answer: Mapping[str, Any]) -> str:
     """How far such a replica is."""
     from qunfs.objects.ids import part_of_files
 
-    learnt, part, size = (_figure(answer, key) for key in ("objects_learnt", "learnt_part", "synced_bytes"))
+    learnt, part, size = (figure(answer, key) for key in ("objects_learnt", "learnt_part", "synced_bytes"))
     if part >= 1:
-        left = int(_figure(answer, "objects_unsettled"))
+        left = int(figure(answer, "objects_unsettled"))
         far = f"{learnt:,.0f} objects, {left:,} left that clients have left half done"
     elif learnt and (behind := part_of_files(part * 2**64)):
         far = f"{_of(learnt, learnt / behind)} objects"
@@ -70,9 +70,10 @@ def _of(done: float, total: float) -> str:
     return f"{round(done, digits):,.0f} of about {round(total, digits):,.0f}"
 
 
-def _figure(answer: Mapping[str, Any], key: str) -> float:
+def figure(answer: Mapping[str, Any], key: str) -> float:
+    """A number in a replica's answer; 0 for nonsense, since it may lie."""
     value = answer.get(key)
-    return value if isinstance(value, int | float) else 0
+    return value if isinstance(value, int | float) and 0 <= value < 2**64 else 0
 
 
 def has_data(loaded: "Cluster", server: int) -> bool:
@@ -85,7 +86,8 @@ def _has_lived(loaded: "Cluster", answers: Answers, server: int) -> bool:
     tellers = []
     for teller, answer in enumerate(answers):
         lives = None if answer is None else answer.get("lives")
-        if teller != server and isinstance(lives, list | tuple) and len(lives) > server and any(lives[server]):
+        life = lives[server] if isinstance(lives, list | tuple) and len(lives) > server else None
+        if teller != server and isinstance(life, list | tuple) and any(life):
             tellers.append(teller)
     return loaded.quorums.exceeds_malevolent(mask_of(tellers))
 

@@ -130,10 +130,10 @@ def _require_that_others_are_well(loaded: "Cluster", server: int, client: str | 
 
 def _forget(loaded: "Cluster", server: int) -> None:
     """Stop a server and set its data aside."""
-    from qunfs import processes
+    from qunfs.cli import units
     from qunfs.server.store import set_aside
 
-    processes.stop(loaded, [server])
+    units.stop(loaded, [server])
     if loaded.data_directory(server).exists():
         aside = set_aside(loaded.data_directory(server))
         say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is whole again")
@@ -145,7 +145,7 @@ async def _follow(core: "QuClient", server: int, show: "Callable[[str], None]") 
     """Wait until a server is whole, and settle what it cannot; how many objects it has learnt."""
     import trio
 
-    from qunfs.cli.learners import progress
+    from qunfs.cli.learners import figure, progress
     from qunfs.fsck.lagging import refresh
 
     learnt, heard = 0, trio.current_time()
@@ -158,7 +158,7 @@ async def _follow(core: "QuClient", server: int, show: "Callable[[str], None]") 
             return learnt
         else:
             heard = trio.current_time()
-            learnt = max(learnt, int(answer.get("objects_learnt", 0)))
+            learnt = max(learnt, int(figure(answer, "objects_learnt")))
             show(progress(server, answer))
             unsettled = answer.get("unsettled")
             if answer.get("learnt_part") == 1 and isinstance(unsettled, list | tuple):

@@ -88,7 +88,8 @@ def replace(
 
     Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster, processes
+    from qunfs import cluster
+    from qunfs.cli import units
     from qunfs.cli.init import parse_address
     from qunfs.cluster import changing
 
@@ -99,7 +100,7 @@ def replace(
     if not force:
         require_others(loaded, server)
     loaded = changing.rotate_server(directory, server, where)
-    processes.stop(loaded, [server])
+    units.stop(loaded, [server])
     aside = changing.set_data_aside(loaded, server)
     new = loaded.servers[server]
     say(f"server {server} is to be a new one at {new.host}:{new.port}: cluster.toml is version {loaded.version}")

@@ -9,6 +9,7 @@ import typer
 
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 from qunfs.cli.output import Status, counted, say
+from qunfs.paths import is_root_visiting
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ def up(
     died.  Their logs are in DIR/log.  With --metrics, replica I of those that it starts takes PORT+I.
 
     A replica whose data is gone learns it from the others.  It is not started while too many others do the same.
+
+    Where the units of "qunfs deploy systemd" are installed, it has systemd start them, with the units' options.
 
     \b
     Example:
@@ -115,15 +118,24 @@ def start(
     These come last, when the others can say whether there is one that should not begin yet.  Raises LocalError.
     """
     from qunfs import processes
+    from qunfs.cli import units
     from qunfs.cli.learners import has_data, that_lost_data
+
+    def launch(some: Sequence[int]) -> None:
+        if units.are_installed(loaded):
+            units.start(some)
+            return
+        if some and is_root_visiting(loaded.directory):
+            say(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
+        processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
 
     empty = [server for server in servers if not has_data(loaded, server)]
     others = [server for server in servers if server not in empty]
-    processes.start_and_wait(loaded, others, arguments, on_listening=on_listening)
+    launch(others)
     lost: list[int] = []
     if len(empty) < loaded.n and empty and loaded.client_directory(loaded.client().name).is_dir():
         lost = that_lost_data(loaded, empty)
-    processes.start_and_wait(loaded, empty, arguments, on_listening=on_listening)
+    launch(empty)
     return lost
 
 
