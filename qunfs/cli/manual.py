@@ -4,7 +4,7 @@ import textwrap
 from typing import Final
 
 import qunfs
-from qunfs.cli import mount_helper
+from qunfs.cli import mount_helper, umount_helper
 from qunfs.cli.outline import Command, outline
 
 _SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
@@ -19,6 +19,7 @@ def files(top: Command) -> dict[str, str]:
     """The pages, by their places below a ``share`` folder."""
     pages = {f"man/man1/{_title(each.path)}.1": _page(each, 1, each.path.rpartition(" ")[0]) for each in top.walk()}
     helper = _page(outline(mount_helper.app, mount_helper.NAME), 8, "qunfs mount")
+    pages["man/man8/umount.fuse.qunfs.8"] = _page(outline(umount_helper.app, umount_helper.NAME), 8, "qunfs umount")
     return pages | {"man/man8/mount.qunfs.8": helper, "man/man8/mount.fuse.qunfs.8": helper}
 
 

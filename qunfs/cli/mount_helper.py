@@ -39,10 +39,11 @@ def helper(
 ) -> None:
     """Mount a qunfs cluster for mount(8) and fstab(5).
 
-    mount(8) runs this program for the types qunfs and fuse.qunfs.  It looks in /sbin, so link it there once:
+    mount(8) runs this program for the types qunfs and fuse.qunfs.  It looks in /sbin, so link it there once, together
+    with umount.fuse.qunfs(8):
 
     \b
-      sudo ln -sf "$(command -v mount.qunfs)" "$(command -v mount.fuse.qunfs)" /sbin/
+      sudo ln -sf "$(dirname "$(command -v qunfs)")"/*mount.*qunfs /sbin/
 
     The generic options of mount(8) are accepted, and those of qunfs-mount(1).  These matter most:
 
@@ -99,7 +100,7 @@ def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[
 
 
 def _await_predecessor(request: MountRequest) -> None:
-    """umount(8) returns before the process of a mount has let go of its contents folder."""
+    """umount(8) may return before the process of a mount has let go of its contents folder."""
     ending = [
         record.pid
         for record in mounts.records(request.cluster)
@@ -113,9 +114,14 @@ def _await_predecessor(request: MountRequest) -> None:
 
 
 def main() -> None:
-    """Run the command line, and end with the exit codes of mount(8)."""
-    with plain_errors(NAME, EXIT_NOT_MOUNTED):
+    """Run the command line."""
+    run_helper(app, NAME)
+
+
+def run_helper(program: typer.Typer, name: str) -> None:
+    """End with the exit codes of mount(8) and umount(8)."""
+    with plain_errors(name, EXIT_NOT_MOUNTED):
         try:
-            app(prog_name=NAME)
+            program(prog_name=name)
         except SystemExit as end:
             sys.exit(EXIT_USAGE if end.code == _PARSER_USAGE else end.code)

@@ -19,7 +19,7 @@ AS_NOBODY = f"setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups"
 _FURNISH = """
 mkdir own; mount -n -t tmpfs none own; mkdir own/real own/sbin
 mount -n -t tmpfs -o mode=755 none /run
-mount --bind /sbin own/real; ln -s "$PWD"/own/real/* own/sbin; rm -f own/sbin/mount.*; mount --bind own/sbin /sbin
+mount --bind /sbin own/real; ln -s "$PWD"/own/real/* own/sbin; rm -f own/sbin/*mount.*; mount --bind own/sbin /sbin
 mknod -m 666 own/fuse c 10 229; mount --bind own/fuse /dev/fuse
 touch fstab; mount --bind fstab /etc/fstab
 echo ready; exec cat

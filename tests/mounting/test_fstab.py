@@ -86,6 +86,14 @@ def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(machine
     assert machine.run(f'python -c "{ask}"') == f"{system.cluster.contents_directory('client-4')}\n"
 
 
+@pytest.mark.parametrize("words", ["$PWD/mnt", "$PWD/mnt -c"], ids=["typed", "systemd"])
+def test_umount_waits_for_the_process_of_the_mount(machine: Machine, system: System, words: str) -> None:
+    machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
+    assert "busy" in machine.run(f"exec 3<mnt; umount {words}", 32)
+    still_there = f"cat /proc/{server_of(system)}/cmdline 2>/dev/null || true"
+    assert "--foreground" not in machine.run(f"mktemp -p mnt; umount {words}; {still_there}")
+
+
 def test_an_ordinary_user_mounts_and_unmounts(machine: Machine, nobody: str) -> None:
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():
         pytest.skip("set-user-ID programs gain nothing here")

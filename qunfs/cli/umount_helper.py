@@ -1,0 +1,62 @@
+"""``umount.fuse.qunfs``: has umount(8), and with it systemd, wait until a mount has sent its last changes."""
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from qunfs import mounts, processes
+from qunfs.cli import unsent
+from qunfs.cli.mount_helper import run_helper
+from qunfs.cli.output import say
+
+NAME: Final = "umount.fuse.qunfs"
+_PATIENCE_S: Final = 20.0
+"""Longer than a mount tries to send.  One that is still there serves a bind mount or another mount namespace."""
+
+app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
+
+
+@app.command(context_settings={"ignore_unknown_options": True, "max_content_width": 100})
+def helper(
+    mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="Where qunfs is mounted.")],
+    flags: Annotated[list[str] | None, typer.Argument(metavar="[FLAGS]", help="Those of umount(8).")] = None,
+) -> None:
+    """Unmount qunfs for umount(8).
+
+    umount(8) runs this program if it is linked into /sbin, as mount.qunfs(8) shows.  Without -l it waits up to 20
+    seconds for the mount to send its last changes, and warns if some are left.
+
+    \b
+    Example:
+      umount /mnt/q
+
+    Exit codes: 0 unmounted, 1 wrong usage, 32 not unmounted (one line says why).
+    """
+    mountpoint, flags = processes.followed(mountpoint), flags or []
+    pids, folder = mounts.daemons_of(mountpoint), unsent.folder_named_at(mountpoint)
+    _detach(mountpoint, flags)
+    if "-l" in flags:
+        return
+    if pids := processes.wait_gone(pids, mounts.UNMOUNT_STEP_SECONDS):
+        say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
+    if processes.wait_gone(pids, _PATIENCE_S):
+        say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
+    elif folder is not None and (left := unsent.left_in(folder)):
+        say(f"{NAME}: {left}")
+
+
+def _detach(mountpoint: Path, flags: list[str]) -> None:
+    """Root goes through umount(8) again, which knows all flags and keeps its own table of options."""
+    command = ["umount", "--internal-only", "--no-canonicalize", *flags, str(mountpoint)]
+    if os.geteuid() != 0:
+        mounts.detach(mountpoint, lazy="-l" in flags)
+    elif code := subprocess.call(command):
+        raise typer.Exit(code)
+
+
+def main() -> None:
+    """Run the command line."""
+    run_helper(app, NAME)
