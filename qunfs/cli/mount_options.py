@@ -28,6 +28,8 @@ OPTION_TYPES: Final = {
     "show_source": bool,
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
+_OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
+"""As for mount(8), a value in double quotes may have commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
 _WITHOUT_EFFECT: Final = re.compile(
     r"defaults|default_permissions|_netdev|nofail|comment|silent|loud|[xX]-.*"
@@ -40,12 +42,12 @@ def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
     """``-o a=1,b -o c`` by name; a later value replaces an earlier one, as ``rw`` does ``ro``."""
     given: dict[str, str | None] = {}
     for text in texts:
-        for part in filter(None, (part.strip() for part in text.split(","))):
+        for part in filter(None, (part.strip() for part in _OPTION.findall(text))):
             name, equals, value = part.partition("=")
             if part in _UNDOES:
                 given.pop(_UNDOES[part], None)
             elif not _WITHOUT_EFFECT.fullmatch(name):
-                given[name] = value if equals else None
+                given[name] = re.sub(r'^"(.*)"$', r"\1", value) if equals else None
     return given
 
 

@@ -36,6 +36,13 @@ def _usual(key: str) -> str:
     return re.sub(r"[\s-]+", "_", key.strip().lower())
 
 
+def _is_note(key: str, value: object) -> bool:
+    """Whether a line was somebody's remark to the first release, which did not know these keys."""
+    if key == "contents":
+        return str(value).strip().lower() != "replicated"
+    return key == "version" and not str(value).strip(" -").isdecimal()
+
+
 def _nearest(key: str, others: Iterable[str], likeness: float) -> str | None:
     from difflib import get_close_matches
 
@@ -63,9 +70,11 @@ class Table:
     """One table of cluster.toml, read field by field; every complaint names the file and the field."""
 
     def __init__(self, path: Path, where: str, fields: dict[str, Any], exact: bool = False) -> None:
-        """``exact``: a key in another spelling is an unknown one."""
+        """``exact``: a key in another spelling is an unknown one, and so is a note."""
         self.path, self.where, self._exact = path, where, exact
         self._known = KEYS[where.partition("[")[0]]
+        self._notes = [key for key, value in fields.items() if exact and _is_note(key, value)]
+        fields = {key: value for key, value in fields.items() if key not in self._notes}
         self._fields = {key: value for key, value in fields.items() if key in self._known}
         self._unknown: list[str] = []
         for key in sorted(fields.keys() - self._known):
@@ -88,9 +97,12 @@ class Table:
 
     def warn_of_unknown(self) -> None:
         """They are no errors: files with such keys have always loaded."""
+        place = f"in {self.where}" if self.where else "at the top"
+        for key in self._notes:
+            _warn_once(f"{self.path}: {key} {place} has no effect with such a value: correct or remove it")
         for key in self._unknown:
             _warn_once(
-                f"{self.path}: unknown key {reprlib.repr(key)} {f'in {self.where}' if self.where else 'at the top'} "
+                f"{self.path}: unknown key {reprlib.repr(key)} {place} "
                 f"has no effect; the nearest known one is {_nearest(key, self._known, 0.0)}: correct or remove it"
             )
 

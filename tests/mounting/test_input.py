@@ -93,6 +93,17 @@ def test_a_complaint_has_the_cause(made: Cluster, tmp_path: Path, right: str, wr
         loaded(tmp_path, text_of(made).replace(right, wrong).encode())
 
 
+@pytest.mark.parametrize("note", ['version = "spring"', "version = 1.2", 'contents = "/photos"', "Levels = 3"])
+def test_a_remark_that_the_first_release_ignored_changes_nothing(tmp_path: Path, note: str, warned: list) -> None:
+    local = cluster.create(tmp_path / "c", b=0, clients=1)
+    assert loaded(local.directory, f"{note}\n{text_of(local)}{note}\n".encode()) == local
+    assert ["has no effect" in line for line in warned] == [True, True]
+
+
+def test_a_value_in_quotes_may_have_commas() -> None:
+    assert parse_options(['x-note="a,b",contents="/a, b",ro']) == {"contents": "/a, b", "ro": None}
+
+
 def test_the_later_of_two_opposite_options_counts() -> None:
     assert typed_options(parse_options(["defaults,ro,soft,exec,user=ann", "rw,hard,noexec"])) == {"noexec": True}
     assert typed_options(parse_options(["async_updates"])) == {"async": True}
