@@ -6,10 +6,9 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from rich.filesize import decimal as size
-from rich.table import Column, Table
-from rich.text import Text
 
-from qunfs.cli.output import console, counted
+from qunfs.cli.output import counted
+from qunfs.cli.screen import columns
 
 if TYPE_CHECKING:
     from qunfs.upkeep.collecting import Collected
@@ -24,10 +23,8 @@ def print_json(done: "Collected | Scrubbed | Pushed", **more: object) -> None:
 
 def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> None:
     """Figures and plain texts."""
-    table = Table(*[Column(head, justify="right", overflow="fold") for head in heads])
-    for row in rows:
-        table.add_row(*[Text(cell if isinstance(cell, str) else f"{cell:,}") for cell in row])
-    console().print(table)
+    cells = [[cell if isinstance(cell, str) else f"{cell:,}" for cell in row] for row in rows]
+    print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
 def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:

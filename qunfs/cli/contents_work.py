@@ -11,11 +11,12 @@ import typer
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.sealing import Seal
 from qunfs.cli.output import Status, say, ways_out
-from qunfs.cli.superuser import not_done, rarely, run_as
+from qunfs.cli.superuser import PROGRESS_LINES_EVERY_S, not_done, rarely, run_as
 from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import open_registers
+from qunfs.exception_groups import main_error
 from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError, QunfsError
@@ -82,7 +83,7 @@ def run(
 def _progress() -> Iterator[Callable[[str], None]]:
     line = Status()
     try:
-        yield rarely(line, _BAR_AFTER_S)
+        yield rarely(line, _BAR_AFTER_S if line.interactive else PROGRESS_LINES_EVERY_S)  # a log keeps each line
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
         raise typer.Exit(not_done(error, 1)) from error
@@ -139,4 +140,4 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
         async with surveying(core, client, show) as survey:
             scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
     except* LocalError as errors:
-        report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {_first(errors)}", path="blocks"))
+        report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))

@@ -16,7 +16,7 @@ from qunfs.cli.asking import ask_all
 from qunfs.cli.disks import is_full
 from qunfs.cli.learners import is_learning
 from qunfs.cli.older import newest, version_of
-from qunfs.cli.output import counted
+from qunfs.cli.output import counted, in_words
 from qunfs.cli.probing import probe_blocks, probe_names
 from qunfs.cli.replica_rows import Row, replica_rows
 from qunfs.cli.screen import plain
@@ -64,7 +64,7 @@ def check(directory: Path, client: str | None, seconds: float, as_json: bool) ->
 def _why_unknown(error: BaseException) -> str:
     if not isinstance(error, QunfsError | OSError):
         traceback.print_exception(error)
-    return str(error)
+    return in_words(error)
 
 
 class _Check:

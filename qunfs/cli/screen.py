@@ -1,5 +1,6 @@
 """Tables and sentences that fit a terminal of 80 columns, for the commands that show a cluster's state."""
 
+import re
 import shutil
 import sys
 import textwrap
@@ -8,6 +9,7 @@ from typing import Final
 
 COLUMNS: Final = 80
 _GAP: Final = "  "
+_CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|$)")
 
 
 def width() -> int:
@@ -28,9 +30,24 @@ def wrapped(text: str, indent: str = "") -> list[str]:
 
 
 def tell(sentence: str) -> None:
-    """Print a sentence.  It stays one line where it may be searched for, or has a command to be copied."""
-    is_kept = not sys.stdout.isatty() or ": qunfs " in sentence
-    print(plain(sentence) if is_kept else "\n".join(wrapped(sentence)))
+    """Print a sentence, broken between its clauses where it can be, so that grep finds each."""
+    lines: list[str] = []
+    for clause in _CLAUSE.findall(plain(sentence)):
+        if lines and len(lines[-1] + clause) <= width():
+            lines[-1] += clause
+        elif clause.startswith(" qunfs "):  # a command is to be copied
+            lines.append(_GAP + clause.lstrip())
+        else:
+            lines += wrapped(clause.lstrip(), _GAP) if lines else wrapped(clause)
+    print(*lines, sep="\n")
+
+
+def tell_whole(sentence: str) -> None:
+    """The same on a terminal.  Elsewhere it is one line, however long its path: scripts look for it."""
+    if sys.stdout.isatty():
+        tell(sentence)
+    else:
+        print(plain(sentence))
 
 
 def columns(heads: Sequence[str], rows: Iterable[Sequence[object]], texts: int, needed: int) -> list[str]:

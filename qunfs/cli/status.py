@@ -16,7 +16,7 @@ from qunfs.cli.replica_rows import FIGURES as FIGURES
 from qunfs.cli.replica_rows import NOT_RUNNING, Row, faults_left, headline, what_is_missing
 from qunfs.cli.replica_rows import figures as figures
 from qunfs.cli.replica_rows import replica_rows as replica_rows
-from qunfs.cli.screen import columns, tell, wrapped
+from qunfs.cli.screen import columns, tell, tell_whole, wrapped
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -95,7 +95,7 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         return
     _tell_of_replicas(loaded, replicas)
     for line in unsent.complaints(loaded, records, abandoned):
-        tell(line)
+        tell_whole(line)
     if behind:
         version = newest(loaded, answers)
         print(f"the newest cluster.toml is version {version}; bring it to these,\nreplicas then need qunfs reload:")
@@ -118,7 +118,7 @@ def _tell_of_replicas(loaded: "Cluster", rows: Sequence[Row]) -> None:
     for line in explanations(rows):
         print(line)
     if any(row["state"] == NOT_RUNNING for row in rows):
-        tell(f"start what does not run: qunfs up {shlex.quote(str(loaded.directory))}")
+        tell_whole(f"start what does not run: qunfs up {shlex.quote(str(loaded.directory))}")
     _tell_learning(loaded, rows)
     for row in rows:
         damaged = row.get("damaged_objects")
@@ -137,13 +137,15 @@ def _tell_of_mounts(
     from qunfs import mounts
 
     for record in records:
-        tell(f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}")
+        tell_whole(f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}")
+        if record.waiting:
+            tell(f"  {record.waiting}")
         for one in record.nfs_clients or ():
             used = f"{counted(one['connections'], 'connection')}, {counted(one['calls'], 'call')}"
             tell(f"  NFS client {one['address']}: {used}")
     for record in abandoned:
         point = Path(record.mountpoint)
-        tell(f"{point} (process {record.pid}, {record.client}) was killed; first: {mounts.ending(point)}")
+        tell_whole(f"{point} (process {record.pid}, {record.client}) was killed; first: {mounts.ending(point)}")
 
 
 def _contents(loaded: "Cluster", client: str | None) -> "ContentsStatus | None":
@@ -173,14 +175,14 @@ def _doing(loaded: "Cluster", record: "MountRecord", waiting: str | None) -> str
 
     if _is_detached(record):
         ends = "is detached and ends when the last program has left it"
-        return f"{ends}; waits: {record.waiting}" if record.waiting else ends
+        return f"{ends}; waits:" if record.waiting else ends
     if record.waiting:
-        return f"waits: {record.waiting}"
+        return "waits:"
     if waiting is not None:
         return "would wait, too"
     unreached = set(record.unreached)
     if loaded.quorums.lacking(mask_of([server for server in range(loaded.n) if server not in unreached])):
-        return f"would wait: it does not reach {counted(len(unreached), 'replica')}, and its log says why"
+        return f"would wait: it does not reach {counted(len(unreached), 'replica')}; see its log"
     return "works"
 
 

@@ -17,6 +17,7 @@ import pytest
 from qunfs import cluster, mounts, processes
 from qunfs.cli.disks import full_disks
 from qunfs.cluster import Cluster
+from tests.watching.tools import here
 
 PATIENCE_S = 60.0
 
@@ -105,6 +106,8 @@ def test_everybody_can_make_room(disk: Path, durability: str) -> None:
     rooms = [replica["room"] for replica in json.loads(qunfs("status", disk / "c", "--json"))["replicas"]]
     assert sum(room != "enough" for room in rooms) > 1
     assert "nothing new can be made until there is room" in qunfs("status", disk / "c")
+    code, verdict = here("status", disk / "c", "--check", "--timeout", PATIENCE_S)
+    assert (code, verdict.count(": disk full") > 1) == (2, True), verdict
     for made_one in m.glob("[0-9]*"):
         made_one.rmdir()
     (m / "kept").chmod(0o600)

@@ -12,7 +12,7 @@ import trio
 
 from qunfs import cluster, processes
 from qunfs.bench.system import temporary_replicas
-from qunfs.cli import inspect_asking, screen
+from qunfs.cli import inspect_asking, learners, screen
 from qunfs.cli.asking import ask, with_client
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, changing
@@ -166,3 +166,17 @@ def test_long_names_and_many_replicas_fit() -> None:
     sight = inspect_asking.Sight(1, dict.fromkeys(range(26), ZERO_HISTORY), dict.fromkeys(range(26), b""), {})
     text = "\n".join([*table, *lines(describe(threshold(5), sight))])
     assert (fits(text), text.count("  x")) == (True, 26)
+
+
+def test_sentences_break_between_clauses_and_never_in_a_command(capsys: pytest.CaptureFixture) -> None:
+    first, second, command = "a " * 25 + "b;", "c " * 25 + "run:", f"qunfs up '/{'x; ' * 40}'"
+    screen.tell(f"{first} {second} {command}")
+    assert capsys.readouterr().out.splitlines() == [first, f"  {second}", f"  {command}"]
+
+
+@pytest.mark.parametrize("nonsense", [7, float("nan"), float("inf"), None])
+def test_a_liars_figures_stop_no_command(six: Cluster, monkeypatch: pytest.MonkeyPatch, nonsense: object) -> None:
+    answer = {"lives": [nonsense] * 6, "learnt_part": 1, "objects_unsettled": nonsense}
+    monkeypatch.setattr(learners, "_settled_answers", lambda _: [answer])
+    assert learners.that_lost_data(six, [3]) == []
+    assert learners.progress(0, answer).startswith("server 0 is rebuilding")

@@ -12,15 +12,17 @@ import subprocess
 import termios
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from qunfs import cluster, processes
 from qunfs.bench.lying_blocks import lying
-from qunfs.bench.system import System, mount, temporary_directory
+from qunfs.bench.system import System, mount, temporary_directory, temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
-from qunfs.cluster import changing
+from qunfs.cluster import changing, keys
+from qunfs.cluster.file import text_of
 from qunfs.metrics.address import parse
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import QUNFS, eventually, needs_fuse, stopped
@@ -87,6 +89,17 @@ def test_a_block_server_that_keeps_nothing_degrades(system: System) -> None:
     require_running(system.cluster, [1])
     assert seen["health"] == "degraded"
     assert seen["problems"] == ["block server 1: did not return the block that it took"]
+
+
+def test_a_used_up_quota_is_no_verdict_and_full_block_servers_are_down() -> None:
+    with temporary_replicas(0, "async", contents="replicated") as one:
+        made = changing.set_quota(one.cluster.directory, "client-2", 0)
+        check = ("status", made.directory, "--check", "--timeout", 60)
+        unknown = "UNKNOWN: the quota of client-2 is used up: check with another --client\n"
+        eventually(lambda: here(*check, "--client", "client-2"), (3, unknown).__eq__)
+        assert here(*check)[0] == 0
+        keys.replace(made.directory / "cluster.toml", text_of(replace(made, reserve_bytes=1 << 62)))
+        assert "block server 0: disk full" in eventually(lambda: here(*check), lambda done: done[0] == 2)[1]
 
 
 def test_a_trace_has_the_operations_of_the_command_and_its_exit_code(system: System) -> None:

@@ -1,0 +1,76 @@
+"""Each alert is silent on a healthy cluster, and fires alone on its own fault, but not at once."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.watching.prometheus import MONITORING, PROGRAMS
+
+RULES = MONITORING / "alerts.yml"
+OF_REPLICAS = {
+    "up": "1",
+    "qunfs_replica_ready": "1",
+    "qunfs_replica_cluster_size": "6",
+    "qunfs_replica_faults_tolerated": "1",
+    "qunfs_replica_disk_full": "0",
+    "qunfs_replica_damaged_objects": "0",
+    "qunfs_replica_clock_seconds": "2+60",
+    "qunfs_replica_config_version": "2",
+    "qunfs_blocks_up": "1",
+    "qunfs_blocks_free_bytes": "11",
+    "qunfs_blocks_capacity_bytes": "100",
+}
+OF_MOUNTS = {"up": "1", "qunfs_client_waiting": "0", "qunfs_client_refused_updates_total": "3"}
+OF_MOUNTS_BY_SERVER = {"qunfs_client_reaches": "1", "qunfs_client_evidence": "1"}
+"""Healthy values; ``a+b`` grows by b each minute."""
+FAULTS = [
+    ("", "no series", ""),
+    ("ReplicaDown", "^up.*host0", "0"),
+    ("ReplicaDown TooManyFaults", "^up.*replicas", "0"),
+    ("ReplicaLearning", "ready.*host0", "0"),
+    ("ReplicaLearning TooManyFaults", "ready.*host[01]", "0"),
+    ("DiskFull", "disk_full.*host0", "1"),
+    ("DataDamaged", "damaged.*host0", "1"),
+    ("ClockOff", "clock.*host0", "-40+60"),
+    ("OlderConfiguration", "version.*host0", "1"),
+    ("BlockServerDown", "blocks_up.*host0", "0"),
+    ("BlocksNearlyFull", "free.*host0", "9"),
+    ("MountDown", "^up.*mounts", "0"),
+    ("MountWaiting", "waiting", "1"),
+    ("ReplicaUnreached", 'reaches.*server="0"', "0"),
+    ("UpdatesRefused", "refused", "0 0 1"),
+    ("ServerLies", 'evidence.*server="0"', "2"),
+]
+"""The alerts, a pattern for the series that differ, and their values."""
+
+
+def healthy() -> dict[str, str]:
+    mount = 'job="qunfs-mounts",instance="laptop",client="c",mount="/m"'
+    pages = {mount: OF_MOUNTS}
+    for server in range(6):
+        pages[f'job="qunfs-replicas",instance="host{server}",server="{server}"'] = OF_REPLICAS
+        pages[f'{mount},server="{server}"'] = OF_MOUNTS_BY_SERVER
+    return {f'{name}{{filesystem="f",{labels}}}': page[name] for labels, page in pages.items() for name in page}
+
+
+def firing(at: str, alerts: str) -> dict[str, Any]:
+    samples = [{"labels": f'{{alertname="Qunfs{name}"}}', "value": 1} for name in alerts.split()]
+    return {"expr": 'max by (alertname) (ALERTS{alertstate="firing"})', "eval_time": at, "exp_samples": samples}
+
+
+def case(alerts: str, pattern: str, faulty: str) -> dict[str, Any]:
+    values = {name: faulty if re.search(pattern, name) else usual for name, usual in healthy().items()}
+    series = [{"series": name, "values": f"{value}x32"} for name, value in values.items()]
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [firing("0m", ""), firing("31m", alerts)]}
+
+
+@pytest.mark.skipif(not (PROGRAMS / "promtool").exists(), reason="needs Prometheus: scripts/setup --for-tests")
+def test_each_alert_fires_on_its_fault(tmp_path: Path) -> None:
+    expected = {name for alerts, _, _ in FAULTS for name in alerts.split()}
+    assert expected == set(re.findall(r"alert: Qunfs(\w+)", RULES.read_text()))
+    (tmp_path / "cases").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [case(*one) for one in FAULTS]}))
+    subprocess.run([PROGRAMS / "promtool", "test", "rules", tmp_path / "cases"], check=True)
