@@ -13,6 +13,7 @@ import pytest
 from qunfs import cluster, processes
 from qunfs.fuse_client.interrupts import LOOK_S, is_dying
 from tests.cli.test_end_to_end import PATIENCE_S, done
+from tests.support.programs import eventually
 
 WRITES_AND_WAITS = """
 import os, sys
@@ -23,7 +24,6 @@ sys.stdin.readline()
 {how}
 """
 HANDLES_THE_SIGNAL = """
-from tests.support.programs import eventually
 import os, signal, sys
 signal.signal(signal.SIGINT, lambda *_: None)
 print("ready", flush=True)

@@ -45,8 +45,9 @@ class Ran:
         OSError(28, "No space left on device"),
         ExceptionGroup("a", [ExceptionGroup("b", [sqlite3.OperationalError("database or disk is full")])]),
         BaseExceptionGroup("a", [LocalError("too few replicas")]),
+        ExceptionGroup("a", [LocalError("too few replicas"), LocalError("the same in another task")]),
     ],
-    ids=["own", "database", "system", "database in groups", "own in a group"],
+    ids=["own", "database", "system", "database in groups", "own in a group", "two"],
 )
 def test_what_can_happen_is_one_line(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], made: Path, error: BaseException
@@ -63,7 +64,7 @@ def test_what_can_happen_is_one_line(
     [
         AssertionError("never"),
         ExceptionGroup("a", [KeyError("odd")]),
-        ExceptionGroup("a", [LocalError("one"), LocalError("two")]),
+        ExceptionGroup("a", [LocalError("one"), KeyError("two")]),
     ],
     ids=["alone", "in a group", "two"],
 )
@@ -75,7 +76,15 @@ def test_what_nobody_expects_is_a_traceback_and_never_looks_like_all_repaired(
     assert "Traceback" in ran.errors
 
 
-@pytest.mark.parametrize("error", [KeyboardInterrupt(), BaseExceptionGroup("a", [KeyboardInterrupt()]), None])
+@pytest.mark.parametrize(
+    "error",
+    [
+        KeyboardInterrupt(),
+        BaseExceptionGroup("a", [KeyboardInterrupt()]),
+        BaseExceptionGroup("a", [LocalError("one"), KeyboardInterrupt()]),
+        None,
+    ],
+)
 def test_an_interruption_at_any_moment(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], made: Path, error: BaseException | None
 ) -> None:
