@@ -146,14 +146,14 @@ class Handle:
     credentials: Credentials
     keeps_atime: bool = False
     """Opened with O_NOATIME."""
+    thread: int = 0
+    """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
     appends: bool = False
     """Opened with O_APPEND."""
     can_map: bool = False
     """Opened for reading and writing, as a mapping that writes needs it."""
     writes: bool = True
     """Opened for writing."""
-    thread: int = 0
-    """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
     keeps_pages: bool = True
     """Whether what the kernel has cached of the contents is still good."""
     rebases: int = 0
