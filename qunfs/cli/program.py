@@ -29,7 +29,7 @@ def top(
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version and exit.")
     ] = False,
 ) -> None:
-    """A Byzantine-fault-tolerant file system: replicas keep the names, a mount shows them.
+    """A Byzantine-fault-tolerant file system: replicas keep the names, and the contents if you like.
 
     \b
     Example:
