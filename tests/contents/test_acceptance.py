@@ -86,6 +86,10 @@ def test_no_server_holds_a_byte_in_clear(machines, desk):
     assert found.count(text[:8]) == 0
 
 
+def many_blocks(dice):
+    return b"".join(dice.randbytes(8).ljust(BLOCK_BYTES, b"\0") for _ in range(60))
+
+
 async def forge(machines, texts):
     """Offer every server garbage under the names that these texts have, or are going to have."""
     seal, forger = Seal(machines.cluster.contents_key()), BlockClient(machines.cluster, machines.name(2))
@@ -109,13 +113,21 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
     for number, text in enumerate(texts):
         (tree / f"d{number // 100}").mkdir(parents=True, exist_ok=True)
         (tree / f"d{number // 100}" / str(number)).write_bytes(text)
-    (tree / "long").write_bytes(b"".join(dice.randbytes(8).ljust(BLOCK_BYTES, b"\0") for _ in range(60)))
+    (tree / "long").write_bytes(many_blocks(dice))
 
     def named():
         return {(one["server"], one["evidence"]) for one in status(machines.cluster)["suspects"] if told(one)}
 
     def told(suspect):
         return suspect["told_by"] == str(cold) and (suspect["proof"] or suspect["server"] == liar)
+
+    def read_on_until_named():
+        """On a busy machine the liar may have been late, and so was hardly asked."""
+        if (liar, evidence) in named():
+            return True
+        (desk / kind / "more").write_bytes(more := many_blocks(dice))
+        assert (cold / kind / "more").read_bytes() == more
+        return False
 
     with lying(machines.cluster, liar, kind), machines.mounted(1) as cold:
         trio.run(forge, machines, texts[:10])
@@ -125,7 +137,7 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
         assert not result.errors
         assert result.counts == postmark.expected_counts(tmp_path, TRANSACTIONS // 4, TRANSACTIONS)
         assert digests(cold / kind) == digests(tree)
-        eventually(lambda: (liar, evidence) in named())
+        eventually(read_on_until_named)
         assert {server for server, _ in named()} == {liar}
     require_running(machines.cluster, [liar])
 
