@@ -15,6 +15,7 @@ from qunfs.block_server.answering import Answerer
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
+from qunfs.blocks import buffers
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -42,6 +43,7 @@ def run(
             service.reactor.add_reader(line.fileno(), lambda: figures.answer(line, service.figures))
         _announce(pid_file(cluster, server))
         os.nice(_NICENESS)
+        buffers.keep_freed()
         while True:
             service.step()
     except sqlite3.DatabaseError as error:

@@ -29,16 +29,29 @@ class Ring:
         if name not in self._places:
             return None
         start, length = self._places[name]
-        plain = b""
-        with contextlib.suppress(OSError):
-            plain = os.pread(self._file.fileno(), length, start % self._capacity)
-        if len(plain) != length:
-            del self._places[name]
-            return None
-        if self._head - start > self._capacity * 3 // 4:
+        plain = self._read(name, start, length)
+        if plain is not None and self._is_due(start):
             del self._places[name]
             self.add(name, plain)
         return plain
+
+    def part(self, name: bytes, begin: int, end: int) -> bytes | None:
+        """None also for a block that has to move ahead."""
+        if name not in self._places:
+            return None
+        start, length = self._places[name]
+        return None if self._is_due(start) else self._read(name, start + begin, max(0, min(end, length) - begin))
+
+    def _is_due(self, start: int) -> bool:
+        return self._head - start > self._capacity * 3 // 4
+
+    def _read(self, name: bytes, start: int, length: int) -> bytes | None:
+        with contextlib.suppress(OSError):
+            plain = os.pread(self._file.fileno(), length, start % self._capacity)
+            if len(plain) == length:
+                return plain
+        del self._places[name]
+        return None
 
     def add(self, name: bytes, plain: bytes) -> None:
         room = max(len(plain), _CHARGED_MIN)
@@ -82,6 +95,10 @@ class BlockCache:
         elif self._ring is not None and (plain := self._ring.get(name)) is not None:
             self.add(name, plain)
         return plain
+
+    def part(self, name: bytes, start: int, end: int) -> bytes | None:
+        """A range straight from the file, which pushes nothing out of memory.  None if it takes :meth:`get`."""
+        return None if self._ring is None or name in self._recent else self._ring.part(name, start, end)
 
     def add(self, name: bytes, plain: bytes) -> None:
         if name in self._recent:

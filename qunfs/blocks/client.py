@@ -30,7 +30,8 @@ class BlockClient(Driver[Dispatcher]):
         if not cluster.replicates_contents:
             raise LocalError(f"{cluster.directory}: contents are local; replicate them with: qunfs contents enable")
         super().__init__(cluster, cluster.client(name), Dispatcher(cluster.quorums), cluster.n)
-        self._reactor.network, self._reactor.frame_bytes_max = messages.NETWORK, messages.LIMITS.frame_bytes_max
+        self._reactor.network = messages.CLIENT_NETWORK
+        self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
         """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""

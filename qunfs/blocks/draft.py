@@ -55,7 +55,8 @@ class Patch:
         for at, part in self._within(start, end):
             pieces += [_padded(old, start, at), part]
             start = at + len(part)
-        return b"".join([*pieces, _padded(old, start, end)])
+        pieces.append(_padded(old, start, end))
+        return b"".join(filter(None, pieces))  # a single piece is not copied
 
     def _within(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
         for place in range(max(0, bisect_right(self._starts, start) - 1), bisect_left(self._starts, end)):
@@ -106,10 +107,13 @@ class Draft:
         return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in ranges])
 
     async def _range(self, base: Version, patch: Patch | None, index: int, start: int, end: int) -> bytes:
+        if patch is None:
+            name = await tree.name_at(self._vault, base.root, index)
+            return (await self._vault.part(name, start, end)).ljust(end - start, b"\0")
         old = b""
-        if patch is None or _shows_through(base, patch, index, start, end):
+        if _shows_through(base, patch, index, start, end):
             old = await self._vault.get(await tree.name_at(self._vault, base.root, index))
-        return _padded(old, start, end) if patch is None else patch.over(old, start, end)
+        return patch.over(old, start, end)
 
     async def prefetch(self, indices: range | list[int]) -> None:
         """Bring blocks into the cache.  Raises OSError."""

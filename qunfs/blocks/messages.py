@@ -23,6 +23,8 @@ NAMES_MAX: Final = 512
 """In one question or one page of a listing: some milliseconds of a server's time."""
 LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
 NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
+CLIENT_NETWORK: Final = NetworkLimits(receive_bytes=NETWORK.receive_bytes - NAME_BYTES)
+"""On either side one recv(2) is the frame of one full block, which then need not be pieced together."""
 SOCKET_BYTES: Final = 1 << 20
 
 _TIME: Final = Struct(">q")

@@ -47,6 +47,11 @@ class Vault:
         plain = self.cache.get(name)
         return (await self._fetch([name]))[0] if plain is None else plain
 
+    async def part(self, name: bytes, start: int, end: int) -> bytes:
+        """A range of one block.  Raises OSError."""
+        part = self.cache.part(name, start, end)
+        return (await self.get(name))[start:end] if part is None else part
+
     async def prefetch(self, names: Iterable[bytes]) -> None:
         """Bring blocks into the cache, all at once.  Errors are for whoever then needs them."""
         wanted = [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import trio
 
+from qunfs.blocks import buffers
 from qunfs.blocks.cache import DISK_BYTES, BlockCache
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Servers, Vault
@@ -49,6 +50,7 @@ async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator
     if access is None:
         yield None
         return
+    buffers.keep_freed()
     with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
         async with trio.open_nursery() as nursery:
             yield Replication(Vault(access.servers, access.seal, cache), access.room, nursery)

@@ -55,6 +55,21 @@ def test_what_the_key_has_not_sealed_is_an_error(sealed):
         SEAL.open(sealed)
 
 
+def test_ranges_come_from_the_file_and_keep_their_block_there(tmp_path):
+    chance, cache = random.Random(2), BlockCache(tmp_path, 200_000, 0)
+    plain, from_file = chance.randbytes(5000), 0
+    cache.add(b"used", plain)
+    for number in range(300):
+        cache.add(b"%d" % number, chance.randbytes(5000))
+        start, end = sorted(chance.sample(range(9000), 2))
+        part = cache.part(b"used", start, end)
+        from_file += part is not None
+        assert (cache.get(b"used")[start:end] if part is None else part) == plain[start:end]
+    assert from_file > 250
+    assert cache.part(b"0", 0, 1) is None
+    cache.close()
+
+
 def test_the_cache_is_bounded_keeps_what_is_used_and_never_mixes_up(tmp_path):
     chance, cache = random.Random(1), BlockCache(tmp_path, 200_000, 0)
     plain = {b"%d" % number: chance.randbytes(chance.randrange(1, 9000)) for number in range(300)}
