@@ -1,6 +1,8 @@
 """``mount.qunfs``: what mount(8) runs for ``-t qunfs`` and for lines of /etc/fstab."""
 
+import contextlib
 import os
+import subprocess
 import sys
 from pathlib import Path
 from typing import Annotated, Final
@@ -81,6 +83,7 @@ def helper(
     if not fake:
         _await_predecessor(request)
         start(request, keeps_group=True)
+        _register(request)
 
 
 def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
@@ -111,6 +114,18 @@ def _await_predecessor(request: MountRequest) -> None:
     if ending := processes.wait_gone(ending, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")
         processes.wait_gone(ending, request.wait_seconds)
+
+
+def _register(request: MountRequest) -> None:
+    """Enter the mount in mount(8)'s own table.
+
+    Otherwise root's umount(8) takes the type of an absolute path from statfs(2), which says "fuse",
+    and misses our helper.
+    """
+    if os.geteuid() == 0:
+        command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o", "x-qunfs"]
+        with contextlib.suppress(OSError):  # the mount works all the same
+            subprocess.run([*command, request.cluster.directory, request.mountpoint], capture_output=True, check=False)
 
 
 def main() -> None:

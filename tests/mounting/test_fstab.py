@@ -89,7 +89,9 @@ def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(machine
 @pytest.mark.parametrize("words", ["$PWD/mnt", "$PWD/mnt -c"], ids=["typed", "systemd"])
 def test_umount_waits_for_the_process_of_the_mount(machine: Machine, system: System, words: str) -> None:
     machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
-    assert "busy" in machine.run(f"exec 3<mnt; umount {words}", 32)
+    refusal = machine.run(f"exec 3<mnt; LIBMOUNT_DEBUG=cxt umount {words}", 32)
+    assert "busy" in refusal
+    assert re.search(r"/sbin/umount\.fuse\.qunfs +\.\.\. found", refusal), "without it the process may win the race"
     still_there = f"cat /proc/{server_of(system)}/cmdline 2>/dev/null || true"
     assert "--foreground" not in machine.run(f"mktemp -p mnt; umount {words}; {still_there}")
 
