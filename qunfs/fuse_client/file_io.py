@@ -572,7 +572,8 @@ class FileIO:
             try:
                 await self.flush(file)
             except (StatusError, OSError, QunfsError) as error:
-                log.warning("object %x: its last write could not be recorded now (%s)", file.object, error)
+                later = "; the next open does it" if file.draft is None else ""
+                log.warning("object %x: its last write is not recorded (%s)%s", file.object, error, later)
 
 
 @contextlib.contextmanager
