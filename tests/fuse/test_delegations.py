@@ -219,7 +219,7 @@ def test_changes_show_in_their_order(gatherer, other):
         assert later == earlier[: len(later)]
         return len(later) == total
 
-    assert at_once([make, partial(eventually, has_all)]) == [None, None]
+    assert at_once([make, partial(eventually, has_all)]) == [None, True]
     eventually(lambda: gatherer.counter("updates gathered") >= gathered + total)
 
 

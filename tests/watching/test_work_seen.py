@@ -21,7 +21,7 @@ from qunfs import cluster, processes
 from qunfs.bench.lying_blocks import lying
 from qunfs.bench.system import System, mount, temporary_directory, temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
-from qunfs.cluster import changing, keys
+from qunfs.cluster import keys
 from qunfs.cluster.file import text_of
 from qunfs.metrics.address import parse
 from qunfs.protocol.model.errors import LocalError
@@ -93,7 +93,8 @@ def test_a_block_server_that_keeps_nothing_degrades(system: System) -> None:
 
 def test_a_used_up_quota_is_no_verdict_and_full_block_servers_are_down() -> None:
     with temporary_replicas(0, "async", contents="replicated") as one:
-        made = changing.set_quota(one.cluster.directory, "client-2", 0)
+        assert here("client", "quota", one.cluster.directory, "client-2", "--size", 0)[0] == 0
+        made = cluster.load(one.cluster.directory)
         check = ("status", made.directory, "--check", "--timeout", 60)
         unknown = "UNKNOWN: the quota of client-2 is used up: check with another --client\n"
         eventually(lambda: here(*check, "--client", "client-2"), (3, unknown).__eq__)
