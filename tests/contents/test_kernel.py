@@ -94,6 +94,24 @@ def test_mounts_append_in_turn(paths, access):
         assert [paths[turn % 2].read_bytes() == whole, position] == [True, len(whole)]
 
 
+def test_an_append_finds_the_end_after_a_listing_that_was_cut_short(paths):
+    """The kernel hears nothing of the entry that no longer fits into its buffer."""
+    (here, there), names = paths, [f"{number:0255}" for number in range(90)]
+    here.mkdir()
+    for name in names:
+        (here / name).touch()
+    with opened(here, os.O_RDONLY) as folder:
+        os.fsync(folder)
+    for name in names:
+        (there / name).write_bytes(b"1")
+    with os.scandir(here) as listing:
+        next(listing)
+    for name in names:
+        with opened(here / name, os.O_WRONLY | os.O_APPEND) as fd:
+            os.write(fd, b"2")
+    assert {(there / name).read_bytes() for name in names} == {b"12"}
+
+
 def test_a_log_that_stays_open_follows_the_end(machines, paths):
     there, piece = paths[0], os.urandom(1 << 21)
     there.write_bytes(b"1" * 4096)
