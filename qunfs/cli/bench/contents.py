@@ -20,7 +20,7 @@ def contents(
     file_mib: Annotated[
         int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
-    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 10240,
+    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 2048,
     against: Annotated[
         Path | None,
         typer.Option(
@@ -37,7 +37,7 @@ def contents(
 ) -> None:
     """Measure replicated contents.
 
-    Each part takes turns with its baseline, at the same durability.  All take some minutes, and 34 GB of disk.
+    Each part takes turns with its baseline, at the same durability.  All take some minutes, and 7 GB of disk.
 
     \b
       postmark  PostMark, against local contents
@@ -50,6 +50,7 @@ def contents(
     \b
     Example:
       qunfs bench contents --parts write,read --json contents.json
+      qunfs bench contents --parts memory --stream-mib 10240
       qunfs bench contents --against ../older/.venv/bin/qunfs
 
     Exit codes: 0 measured and the bytes are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
