@@ -331,6 +331,8 @@ class Files:
             if not file.loaded:
                 file.fd = self._contents.open(obj)
             size = attributes.size if file.attributes is None else file.size
+            if file.draft is not None and file.root_ctime is not None:  # a newer size may be known, but not its root
+                size = file.draft.size
             if file.attributes is None or attributes.ctime >= file.attributes.ctime:
                 file.attributes = attributes
             if not self.is_here(file.attributes):  # another store took them over: nobody sees the old ones again

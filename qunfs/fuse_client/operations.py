@@ -17,7 +17,7 @@ request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
 import errno
 import os
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import count
 from typing import Any, Final
 
@@ -31,19 +31,20 @@ from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of,
 from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.directories import Directories, OpenDirectory
-from qunfs.fuse_client.errors import handler, prompt_handler
+from qunfs.fuse_client.errors import StatusError, handler, prompt_handler
 from qunfs.fuse_client.file_io import FileIO
 from qunfs.fuse_client.files import Files, Handle
 from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
-from qunfs.fuse_client.name_cache import NameCache
+from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.reopening import is_first_attempt, part_of_open
 from qunfs.fuse_client.replicated_io import ReplicatedIO
 from qunfs.fuse_client.replication import Replication
+from qunfs.fuse_client.roots import is_replicated
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
@@ -240,6 +241,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        if self._replication is not None:
+            await self._follow_while_named(parent_inode, name, ctx)
         await self._namespace.unlink(parent_inode, name, ctx)
 
     @handler
@@ -256,7 +259,18 @@ class QunfsOperations(pyfuse3.Operations):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
+        if self._replication is not None:
+            await self._follow_while_named(parent_inode_new, name_new, ctx)
         await self._namespace.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx)
+
+    async def _follow_while_named(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        """An open file is about to lose a name.  Once it has none, nobody can ask what others have written to it."""
+        file = self._files.find(self._files.names.object_at(parent_inode, name) or ABSENT)
+        if file is None or not is_replicated(file):
+            return
+        if file.root_ctime != file.known.ctime or self._files.cached(file.object) is None:
+            with self._files.using(file.object), suppress(StatusError):
+                await self._io.know(file, self._credentials.of(ctx))
 
     # --- contents -----------------------------------------------------------------------------------------------------
 

@@ -176,6 +176,22 @@ def test_an_open_file_outlives_its_removal_elsewhere(paths):
         assert os.pread(fd, ALL, 0) == b"x" + data[1 : BLOCK_BYTES + 1] + bytes(2)
 
 
+@pytest.mark.parametrize("replaced", [False, True])
+def test_an_open_file_that_is_removed_here_has_what_stat_has_shown(paths, replaced):
+    here, there = paths
+    there.write_bytes(b"old")
+    with opened(here) as fd:
+        there.write_bytes(b"new and longer")
+        here.chmod(0o600)  # which brings the attributes
+        assert os.fstat(fd).st_size == 14
+        if replaced:
+            here.with_suffix(".new").touch()
+            here.with_suffix(".new").rename(here)
+        else:
+            here.unlink()
+        assert by_mapping(fd, 14) == b"new and longer"
+
+
 def change(fd, model, dice):
     start = max(1, dice.randrange(4) * BLOCK_BYTES + dice.choice([0, -1, 4096, dice.randrange(-9000, 9000)]))
     data = dice.choice([dice.randbytes, dice.randbytes, bytes])(dice.choice([1, 4096, 9001, BLOCK_BYTES]))

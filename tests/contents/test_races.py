@@ -10,7 +10,8 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.fuse_client import replicated_io
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
-from tests.contents.conftest import ALICE
+from qunfs.objects.ids import ROOT
+from tests.contents.conftest import ALICE, SUPERUSER
 
 ANEW = os.O_WRONLY | os.O_TRUNC
 
@@ -98,3 +99,16 @@ async def test_a_hostile_root_is_an_error_until_the_file_is_written_anew(mount, 
         await one.put(obj, b"x")
     await one.put(obj, b"anew", flags=ANEW)
     assert await mount().get(obj) == b"anew"
+
+
+@pytest.mark.parametrize("newer", [b"s", b"much longer"])
+async def test_a_removed_file_has_the_size_of_the_bytes_that_it_keeps(mount, newer):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await two.put(obj, b"old")
+    handle = await one.open(obj)
+    await two.put(obj, newer, flags=ANEW)
+    one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
+    one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
+    await one.write(handle, handle.file.size, b"+")
+    assert await one.io.fetch_and_read(handle, 0, 99) == b"old+"
