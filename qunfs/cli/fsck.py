@@ -1,6 +1,8 @@
 """``qunfs fsck``: check the whole namespace, and repair it."""
 
+import errno
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -9,6 +11,7 @@ import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
+from qunfs.cli.streams import flush_output
 from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
 from qunfs.old_names import attributes_of
 
@@ -71,6 +74,7 @@ def fsck(
             print(json.dumps(as_object(report), indent=2))
         else:
             _tell(report)
+        flush_output()
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # all of them: the code of what nobody has caught would say that everything is repaired
         progress.clear()
@@ -150,4 +154,7 @@ def _tell_replicas(report: "Report") -> None:
     for state in report.replicas:
         figures = [state.objects, state.behind, state.due, state.ahead, state.synchronised]
         table.add_row(str(state.server), *[f"{figure:,}" for figure in figures], Text(", ".join(state.examples[:2])))
-    console().print(table)
+    try:
+        console().print(table)
+    except SystemExit:  # with 1, which is how rich meets a closed pipe
+        raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE), "standard output") from None

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator, Sequence
 
 from qunfs.cli.output import in_words
-from qunfs.cli.streams import accept_any_text, flush_output
+from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.cli.task_dump import dump_on_signal
 from qunfs.exception_groups import leaves
@@ -64,8 +64,10 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
         if os.environ.get("QUNFS_TRACEBACK") or not all(isinstance(error, QunfsError | OSError) for error in errors):
             raise
         if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
-            print(f"{program}: {in_words(errors[0])}", file=sys.stderr)
+            last_words(f"{program}: {in_words(errors[0])}\n")
         sys.exit(exit_code)
+    finally:
+        last_words()
 
 
 def main() -> None:

@@ -1,10 +1,11 @@
 """Standard streams as they come: closed, full, or in an encoding that lacks characters."""
 
 import codecs
+import contextlib
 import io
 import os
 import sys
-from typing import Final
+from typing import Final, TextIO
 
 _ANY_TEXT: Final = "qunfs-any-text"
 
@@ -38,10 +39,24 @@ def _as_bytes_or_escaped(error: UnicodeError) -> tuple[str | bytes, int]:
 
 
 def flush_output() -> None:
-    """Write what is left.  Raises OSError, and drops it then: Python would try again at its end, and complain."""
+    """Write what is left.  Raises OSError, and drops it then."""
+    _flush(sys.stdout, "standard output")
+
+
+def last_words(text: str = "") -> None:
+    """Write to standard error, and what is left in both streams, as far as that goes: the exit code is to stand."""
+    with contextlib.suppress(OSError):
+        flush_output()
+    with contextlib.suppress(OSError):
+        sys.stderr.write(text)
+    with contextlib.suppress(OSError):
+        _flush(sys.stderr, "standard error")
+
+
+def _flush(stream: TextIO, name: str) -> None:
     try:
-        sys.stdout.flush()
-    except OSError as error:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        error.filename = "standard output"
+        stream.flush()
+    except OSError as error:  # Python would try again at its end, complain, and end with 120
+        os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+        error.filename = name
         raise

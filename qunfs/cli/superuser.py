@@ -5,7 +5,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from qunfs.cli.output import Status, in_words, say, ways_out
+from qunfs.cli.output import Status, in_words, ways_out
+from qunfs.cli.streams import last_words
 from qunfs.exception_groups import main_error
 
 if TYPE_CHECKING:
@@ -133,10 +134,10 @@ def not_done(error: BaseException, failed: int) -> int:
 
     inner = main_error(error)
     if isinstance(inner, KeyboardInterrupt):
-        say("interrupted")
+        last_words("interrupted\n")
         return EXIT_INTERRUPTED
     if isinstance(inner, QunfsError | OSError | sqlite3.Error):
-        say(f"qunfs: {in_words(inner)}")
+        last_words(f"qunfs: {in_words(inner)}\n")
     else:
-        traceback.print_exception(error)
+        last_words("".join(traceback.format_exception(error)))
     return failed

@@ -1,6 +1,8 @@
 """What the command says and which code it exits with, whatever becomes of the check."""
 
+import os
 import sqlite3
+import subprocess
 import sys
 from pathlib import Path
 
@@ -118,3 +120,21 @@ def test_a_report_that_cannot_be_shown_is_no_repair(
     ran = Ran(monkeypatch, capfd, made, Report())
     assert ran.code == 8
     assert ran.errors == "qunfs: [Errno 32] Broken pipe\n"
+
+
+FAULT_LEFT = """
+from qunfs.cli import fsck, main
+from qunfs.fsck.findings import *
+fsck._run = lambda *_: Report(faults=[Fault(Kind.ORPHAN, 7)], replicas=[ReplicaState(0, behind=%d)])
+main.main()
+"""
+
+
+@pytest.mark.parametrize(("table", "closed"), [(False, "stdout"), (True, "stdout"), (False, "stdout stderr")])
+def test_a_closed_pipe_is_no_repair(made: Path, table: bool, closed: str) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        streams = dict.fromkeys(closed.split(), pipe)
+        command = [sys.executable, "-c", FAULT_LEFT % table, "fsck", made]
+        assert subprocess.call(command, env=os.environ | {"PYTHONUNBUFFERED": ""}, **streams) == 8
