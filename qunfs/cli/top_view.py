@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import signal
 import sys
 import termios
 import time
@@ -56,12 +57,25 @@ async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
     if iterations or not sys.stdout.isatty() or console.is_dumb_terminal:
         await _show(core, delay_s, iterations, lambda picture: print(picture, end="\n\n", flush=True))
         return
-    with console.screen() as screen:
+    while (number := await _take_the_screen(core, console, delay_s)) is not None:
+        signal.raise_signal(number)  # with the terminal as it was; after Ctrl-Z and fg it goes on here
+
+
+async def _take_the_screen(core: QuClient, console: Console, delay_s: float) -> int | None:
+    """Until q is pressed, or a signal comes, which is returned."""
+    with (
+        trio.open_signal_receiver(signal.SIGTERM, signal.SIGTSTP) as signals,
+        _single_keys(),
+        console.screen() as screen,
+    ):
+        number = None
         screen.update(Text("asking the replicas; q quits"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_show, core, delay_s, None, lambda picture: _draw(console, screen.update, picture))
-            await _wait_for_q()
+            nursery.start_soon(_cancel_at_q, nursery.cancel_scope)
+            number = await anext(signals)
             nursery.cancel_scope.cancel()
+    return number
 
 
 def _draw(console: Console, update: Callable[[Text], None], picture: str) -> None:
@@ -72,19 +86,26 @@ def _draw(console: Console, update: Callable[[Text], None], picture: str) -> Non
     update(Text("\n".join([*lines[: console.height - 1], foot])))
 
 
-async def _wait_for_q() -> None:
+@contextlib.contextmanager
+def _single_keys() -> Iterator[None]:
     if not os.isatty(0):
-        await trio.sleep_forever()
+        yield
+        return
     before = termios.tcgetattr(0)
     try:
         tty.setcbreak(0, termios.TCSANOW)
-        while True:
-            await trio.lowlevel.wait_readable(0)
-            if os.read(0, 1) in (b"q", b"Q", b""):
-                return
+        yield
     finally:
         with contextlib.suppress(termios.error):  # the terminal is gone
             termios.tcsetattr(0, termios.TCSANOW, before)
+
+
+async def _cancel_at_q(scope: trio.CancelScope) -> None:
+    while os.isatty(0):
+        await trio.lowlevel.wait_readable(0)
+        if os.read(0, 1) in (b"q", b"Q", b""):
+            scope.cancel()
+            return
 
 
 async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Callable[[str], None]) -> None:
