@@ -323,3 +323,19 @@ def test_a_bad_mac_key(copy: Cluster, content: str | None, complaint: str) -> No
         path.write_text(content)
     with pytest.raises(LocalError, match=complaint):
         copy.pair_keys(0)
+
+
+def test_a_machine_without_a_client_is_not_told_to_copy_one_key(made: Cluster, tmp_path: Path) -> None:
+    shutil.copy(made.directory / "cluster.toml", tmp_path)
+    with pytest.raises(LocalError, match=r"not on this machine; run this where .* qunfs bundle DIR --client \w"):
+        load(tmp_path).client_tls()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs to be another user")
+def test_another_user_is_told_of_a_file_that_exists(made: Cluster) -> None:
+    os.seteuid(1)
+    try:
+        with pytest.raises(LocalError, match=r"key\.pem: Permission denied; run this as the owner"):
+            made.server_tls(0)
+    finally:
+        os.seteuid(0)

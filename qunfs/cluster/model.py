@@ -207,7 +207,13 @@ class Cluster:
     def client_tls(self, name: str | None = None) -> TlsIdentity:
         """How a client shows itself.  Raises LocalError like :meth:`server_tls`."""
         client = self.client(name)
-        return _tls_identity(self.client_directory(client.name), Peer("client", client.index), client.certificate_der)
+        directory = self.client_directory(client.name)
+        if not directory.is_dir():
+            raise LocalError(
+                f"{directory / 'key.pem'}: this client's keys are not on this machine; run this where they are, or "
+                f"bring them with: qunfs bundle DIR --client {client.name}"
+            )
+        return _tls_identity(directory, Peer("client", client.index), client.certificate_der)
 
     def pair_keys(self, server: int) -> dict[int, bytes]:
         """The 32-byte key that a server shares with each server (with itself too: it vouches for its own histories).
@@ -261,7 +267,7 @@ class Cluster:
 def keys_directory(own: Path, pinned_der: bytes) -> Path:
     """Where in a principal's directory its keys are: a change may have been cut short when the file was there."""
     fresh = own / FRESH
-    return fresh if fresh.is_dir() and not _holds(own, pinned_der) and _holds(fresh, pinned_der) else own
+    return fresh if os.path.isdir(fresh) and not _holds(own, pinned_der) and _holds(fresh, pinned_der) else own
 
 
 def _holds(directory: Path, pinned_der: bytes) -> bool:
@@ -323,6 +329,9 @@ def _read_private(path: Path) -> str:
         if path.stat().st_mode & 0o077:
             raise LocalError(f"{path}: open to other users; run: chmod 600 {path}")
         return path.read_text("ascii")
+    except PermissionError as error:
+        remedy = "run this as the owner of the files, or have them given to this user (chown -R)"
+        raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; copy it from where the cluster was made") from error
     except UnicodeDecodeError as error:
