@@ -1,6 +1,7 @@
-"""A new operator types what docs/operations.md shows, on seven machines.  --rewrite-golden renews the page's output."""
+"""A new operator types what docs/operations.md shows, on eight machines.  --rewrite-golden renews the page's output."""
 
 import re
+import shutil
 import time
 
 import pytest
@@ -11,18 +12,24 @@ from tests.support.programs import needs_fuse
 PAGE = DOCS / "operations.md"
 STEP = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
 """The machine, the command with its further lines, and the output."""
+VARYING = re.compile(r'\d (bytes|[kMGT]B)|filesystem="\w+"|time-out|unreachable')
+"""Besides figures: their units, the cluster's identity, and how a machine that is cut off is missed."""
 
 
 def typed(site: Site, machine: str, command: str, shown: str) -> str:
-    """The output.  A check is repeated until it ends as on the page: servers need a moment to find each other."""
+    """The output.  What asks servers is repeated until it ends as on the page: they take a moment to meet."""
     end = time.monotonic() + PATIENCE_S / 4
     while True:
         done = site.attempt(machine, command.replace("\n> ", "\n"))
         if done.returncode == 0 and exit_in(done.stdout) == exit_in(shown):
             return done.stdout
-        assert "--check" in command, command + done.stdout
+        assert re.search("--check|curl|server replace", command), command + done.stdout
         assert time.monotonic() < end, command + done.stdout
         time.sleep(1)
+
+
+def words_in(output: str) -> set[str]:
+    return set(re.findall(r"[a-zA-Z]+|[^\x00-\x7f]", VARYING.sub("", output)))
 
 
 def exit_in(output: str) -> list[str]:
@@ -30,10 +37,12 @@ def exit_in(output: str) -> list[str]:
 
 
 @needs_fuse
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pytest.FixtureRequest) -> None:
-    for server in range(6):
+    for server in range(7):
         site.add(f"server{server}", f"10.0.0.1{server}")
-    outputs = [typed(site, *step) for step in STEP.findall(PAGE.read_text())]
+    steps = STEP.findall(PAGE.read_text())
+    outputs = [typed(site, *step) for step in steps]
 
     told = "".join(outputs)
     assert exit_in(told) == ["exit 1", "exit 2"]
@@ -43,6 +52,7 @@ def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pyte
     for server in range(6):
         assert site.run(f"server{server}", "cd /srv/qunfs; ls */*/key.pem") == f"servers/{server}/key.pem\n"
     assert "0 with too few copies; 0 files lost" in told
+    assert site.run("admin", "find /srv/qunfs -path '*/servers/*'") == ""
 
     # Without server 0 every quorum needs the rebuilt one, and another client has nothing cached.
     site.run("server0", "systemctl stop qunfs-server@0")
@@ -52,3 +62,6 @@ def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pyte
 
     if request.config.getoption("--rewrite-golden"):
         PAGE.write_text(STEP.sub(lambda step: f"{step[1]}# {step[2]}{outputs.pop(0)}", PAGE.read_text()))
+    else:
+        for (_, command, shown), output in zip(steps, outputs, strict=True):
+            assert words_in(shown) <= words_in(output), f"the page is out of date:\n{command}{output}"
