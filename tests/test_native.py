@@ -1,5 +1,6 @@
 """Compiled code does what the sources say, and only as long as they say it."""
 
+import ast
 import os
 import shutil
 import subprocess
@@ -92,3 +93,15 @@ def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeyp
         with (tmp_path / changed).open("a") as source:
             source.write("\n")
         assert native.digest() != before
+
+
+def test_no_compiled_function_catches_two_kinds_of_errors_under_one_name() -> None:
+    """mypyc gives the name the type of the first, and raises TypeError in place of handling the others."""
+    clashes = []
+    for module in native.modules():
+        for function in ast.walk(ast.parse((native.ROOT / module).read_bytes())):
+            if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+                handlers = [node for node in ast.walk(function) if isinstance(node, ast.ExceptHandler) and node.name]
+                if len({(one.name, ast.dump(one.type)) for one in handlers}) > len({one.name for one in handlers}):
+                    clashes.append(f"{module}: {function.name}")
+    assert clashes == []

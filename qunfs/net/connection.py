@@ -229,8 +229,8 @@ class Connection:
             pass
         except OSError as error:
             self._end(_lost(error))
-        except MalformedMessage as error:
-            self._end(str(error))
+        except MalformedMessage as malformed:
+            self._end(str(malformed))
         self.bytes_in += received
         if self.sharers > 1 and self._decoder.held_bytes() * self.sharers > self._owner.network.input_bytes_max:
             self._end(f"{self.sharers} connections, and on this one {self._decoder.held_bytes()} bytes of a frame")

@@ -6,6 +6,7 @@ import os
 import shlex
 import time
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -308,11 +309,11 @@ class Service:
                 continue
             except StorageError:
                 raise
-            except NotThoughtOf as error:
-                peer = Peer("server" if error.is_server else "client", error.principal)
-                raise Stumbled(peer) from error.__cause__
-            except Exception as error:  # what it has begun must not be kept, so this is as if it had been killed
-                raise Stumbled(connection.peer) from error
+            except NotThoughtOf as unforeseen:
+                peer = Peer("server" if unforeseen.is_server else "client", unforeseen.principal)
+                raise Stumbled(peer) from unforeseen.__cause__
+            except Exception as bug:  # what it has begun must not be kept, so this is as if it had been killed
+                raise Stumbled(connection.peer) from bug
             sends += replies
             for reply in replies:
                 size += len(reply.payload)
@@ -485,13 +486,14 @@ def run(
         try:
             return _run_once(carried, server, durability, accept_loss, replica_factory)
         except Stumbled as error:
-            log.error("%s: server %d starts again without it; this is a bug", error, server, exc_info=error.__cause__)
+            bug = error.__cause__ or error.__context__  # mypyc drops the "from" of a raise
+            log.error("%s: server %d starts again without it; this is a bug", error, server, exc_info=bug)
             carried.shunned[error.peer] = time.monotonic() + SHUNNED_S
-        except Outdated as error:
+        except Outdated as why:
             kept = set_aside(cluster.data_directory(server))
-            log.error("%s; server %d fetches it from the others, and the old data is kept in %s", error, server, kept)
-        except DataLost as error:
-            raise DataLost(f"{error}; that is: {_rebuild(cluster, server)}") from error
+            log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
+        except DataLost as lost:
+            raise DataLost(f"{lost}; that is: {_rebuild(cluster, server)}") from lost
 
 
 def _run_once(
@@ -507,8 +509,10 @@ def _run_once(
     store = open_store(cluster.data_directory(server), rows, durability, accept_loss)
     clean = True
     service = None
+    closing = ExitStack()  # in "finally", mypyc would take it for granted that there is a service
     try:
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned)
+        closing.callback(service.registers.close)
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
             carried.on_service(service)
@@ -529,7 +533,6 @@ def _run_once(
         log.error("server %d stops: %s", server, error)
         return 1
     finally:
-        if service is not None:
-            service.registers.close()
+        closing.close()
         store.close(clean=clean)
     return 0
