@@ -28,6 +28,8 @@ MOUNT_TABLE: Final = Path("/proc/self/mounts")
 MOUNT_DEVICES: Final = Path("/proc/self/mountinfo")
 OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
+_PATHS: Final = ("mountpoint", "contents", "log")
+"""A record's file has their bytes as UTF-8: who reads it may have another locale than the mount."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +66,8 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
     path = _record_file(cluster, record.pid)
     path.parent.mkdir(exist_ok=True)
     draft = path.with_suffix(".draft")
-    write_draft(draft, json.dumps(asdict(record)))
+    paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
+    write_draft(draft, json.dumps(asdict(record) | paths))
     draft.replace(path)
 
 
@@ -95,7 +98,7 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
     left: list[tuple[Path, MountRecord]] = []
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
         with contextlib.suppress(OSError, ValueError, TypeError):  # gone meanwhile, or of another release
-            record = MountRecord(**json.loads(path.read_text()))
+            record = _read_record(path)
             if works_in(record.pid, cluster):
                 running.append(record)
             else:
@@ -217,8 +220,16 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
         return
     if "busy" in done.stderr:
         raise LocalError(f"{mountpoint}: in use; leave it (see: fuser -vm {mountpoint}) or give --lazy")
+    if "not found in" in done.stderr:  # it looks among this user's mounts only
+        raise LocalError(f"{mountpoint}: another user has mounted it; run this as that user or as root")
     require_fusermount()
     raise LocalError(f"{mountpoint}: {done.stderr.strip() or 'fusermount3 failed'}")
+
+
+def _read_record(path: Path) -> MountRecord:
+    record = MountRecord(**json.loads(path.read_text()))
+    paths = {name: os.fsdecode(str(getattr(record, name)).encode(errors="surrogateescape")) for name in _PATHS}
+    return MountRecord(**asdict(record) | paths)
 
 
 def _record_file(cluster: "Cluster", pid: int) -> Path:

@@ -80,7 +80,7 @@ class LmdbRows:
         data = self._directory / "data.mdb"
         in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if data.exists() else 0
         return lmdb.open(
-            str(self._directory),
+            os.fsencode(self._directory),
             map_size=max(map_bytes_min, _MAP_FACTOR * in_use),
             mode=0o600,
             writemap=self._maps,

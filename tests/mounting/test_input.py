@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, fuse_checks, mounts
+from qunfs import cluster, fuse_checks, mounts, processes
 from qunfs.cli import manual
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount_options import parse_options, typed_options
@@ -158,3 +158,15 @@ def test_a_missing_or_broken_fusermount(tmp_path: Path, monkeypatch: pytest.Monk
     for call in (fuse_checks.require_fusermount, lambda: mounts.detach(tmp_path)):
         with pytest.raises(LocalError, match=r"^fusermount3 .*; install the package fuse3"):
             call()
+
+
+def test_a_path_that_the_locale_cannot_spell(tmp_path: Path) -> None:
+    made = cluster.create(tmp_path / os.fsdecode(b"j\xf6rg \xc3\xbc"), b=0, clients=1)
+    in_ascii = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    try:
+        subprocess.run([*QUNFS, "up", made.directory], env=in_ascii, check=True)
+        where = str(made.directory / "m")
+        mounts.write_record(made, mounts.MountRecord(processes.replica_pid(made, 0), where, "client-1", where, "", 0))
+        assert b"\\xfc" not in subprocess.check_output([*QUNFS, "status", made.directory], env=in_ascii)
+    finally:
+        processes.stop(made, [0])
