@@ -19,5 +19,9 @@ async def block_access(
         yield None, None
         return
     seal, blocks = Seal(cluster.contents_key(client)), BlockClient(cluster, client)
+
+    def may_write() -> bool:
+        return blocks.cluster.client(client).rights == "rw"
+
     async with blocks.running(outlasts_cancellation=True):
-        yield blocks, BlockAccess(blocks, seal, blocks.room, cache_bytes)
+        yield blocks, BlockAccess(blocks, seal, blocks.room, cache_bytes, may_write)

@@ -57,6 +57,7 @@ class ReplicatedIO(FileIO):
         files.stores.add(REPLICATED)
         self._roots = Roots(service, contents, files, replication.vault, void)
         self._ahead = ReadAhead(replication.nursery)
+        self._may_write = replication.may_write
         self._held = 0
         """At most what the drafts hold; counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)
@@ -71,6 +72,8 @@ class ReplicatedIO(FileIO):
         looked_up: bool = False,
         permit: Callable[[fattr3], None] | None = None,
     ) -> Handle:
+        if flags & os.O_ACCMODE != os.O_RDONLY and not self._may_write():  # or only close would tell
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
         permit = permit or (lambda attributes: _require_access(attributes, flags, credentials))
         handle = await super().open(obj, flags, credentials, looked_up, permit)
         file = handle.file

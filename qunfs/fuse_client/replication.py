@@ -25,6 +25,8 @@ class BlockAccess:
     seal: Seal
     room: Room
     cache_bytes: int = DISK_BYTES
+    may_write: Callable[[], bool] = lambda: True
+    """By the client's present rights."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +36,7 @@ class Replication:
     vault: Vault
     room: Room
     nursery: trio.Nursery
+    may_write: Callable[[], bool] = lambda: True
 
     def statvfs(self, local: os.statvfs_result) -> os.statvfs_result:
         """The figures of the local disk, with the block servers' bytes in place of its own."""
@@ -53,5 +56,5 @@ async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator
     buffers.keep_freed()
     with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
         async with trio.open_nursery() as nursery:
-            yield Replication(Vault(access.servers, access.seal, cache), access.room, nursery)
+            yield Replication(Vault(access.servers, access.seal, cache), access.room, nursery, access.may_write)
             nursery.cancel_scope.cancel()

@@ -16,9 +16,10 @@ import pytest
 
 from qunfs import mounts
 from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.cluster.changing import add_client
 from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
-from tests.support.programs import stopped
+from tests.support.programs import QUNFS, stopped
 
 FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
 ALL = 1 << 23
@@ -274,6 +275,21 @@ def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, re
         writing = pool.submit(write)
         list(pool.map(read, [by_read, by_read, by_sendfile][:readers]))
         writing.result()
+
+
+def test_a_client_that_may_only_read_cannot_open_for_writing(machines, paths):
+    paths[1].write_bytes(b"kept")
+    add_client(machines.cluster.directory, "reader", rights="ro")
+    run(*QUNFS, "reload", machines.cluster.directory)
+    top = machines.system.directory / "reader"
+    top.mkdir()
+    run(*QUNFS, "mount", machines.cluster.directory, top, "--client", "reader")
+    try:
+        assert (top / paths[1].name).read_bytes() == b"kept"
+        with refused(errno.EACCES), opened(top / paths[1].name, os.O_WRONLY | os.O_APPEND):
+            pass
+    finally:
+        mounts.unmount(top, seconds_max=PATIENCE_S)
 
 
 @pytest.fixture
