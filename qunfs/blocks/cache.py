@@ -9,6 +9,7 @@ from typing import IO, Final
 
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
+_LOOK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
 """What a smaller block counts as, which bounds the memory for names."""
 
@@ -55,6 +56,8 @@ class Ring:
 
     def add(self, name: bytes, plain: bytes) -> None:
         room = max(len(plain), _CHARGED_MIN)
+        if self._head < self._capacity and self._head // _LOOK_BYTES < (self._head + room) // _LOOK_BYTES:
+            self._keep_to_share()
         if name in self._places or room > self._capacity:
             return
         left = self._capacity - self._head % self._capacity
@@ -65,6 +68,13 @@ class Ring:
         with contextlib.suppress(OSError):  # a full disk costs speed and nothing else
             if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):
                 self._places[name] = (start, len(plain))
+
+    def _keep_to_share(self) -> None:
+        """While the file grows: the disk may have filled since, and what is left may be a replica's reserve."""
+        with contextlib.suppress(OSError):
+            disk = os.fstatvfs(self._file.fileno())
+            share = (self._head + disk.f_bavail * disk.f_frsize) // 4
+            self._capacity = min(self._capacity, max(self._head, share))
 
     def close(self) -> None:
         self._file.close()

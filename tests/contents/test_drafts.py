@@ -1,6 +1,8 @@
 """Trees, drafts, sealing and the cache."""
 
+import os
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -67,6 +69,19 @@ def test_ranges_come_from_the_file_and_keep_their_block_there(tmp_path):
         assert (cache.get(b"used")[start:end] if part is None else part) == plain[start:end]
     assert from_file > 250
     assert cache.part(b"0", 0, 1) is None
+    cache.close()
+
+
+def test_the_cache_stops_growing_when_others_fill_its_disk(tmp_path, monkeypatch):
+    chance, cache = random.Random(3), BlockCache(tmp_path, 64 * BLOCK_BYTES, 0)
+    monkeypatch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_bavail=20, f_frsize=BLOCK_BYTES))
+    plain = {b"%d" % number: chance.randbytes(BLOCK_BYTES) for number in range(50)}
+    for name in plain:
+        cache.add(name, plain[name])
+    kept = [name for name in plain if name in cache]
+    assert kept == list(plain)[-15:]
+    assert all(cache.part(name, 0, 99) in (None, plain[name][:99]) for name in kept)
+    assert cache.get(kept[0]) == plain[kept[0]]
     cache.close()
 
 
