@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
-from qunfs.blocks.names import name_of
+from qunfs.blocks.names import BLOCK_BYTES, name_of
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
@@ -59,6 +59,8 @@ class Log:
         self._directory, self._secret, self._durable = directory, secret, durable
         self._files: dict[int, int] = {}
         self._unsynced: set[int] = set()
+        self._streamed: list[tuple[int, int]] = []
+        """File and start of the strides of large files that the next sync covers."""
         self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
@@ -89,7 +91,7 @@ class Log:
         if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end:
             self._write_zeros()
         elif self._durable and record.place // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
-            self._start_writing(record.place)
+            self._start_writing(record.place, is_stream=length > BLOCK_BYTES)
         return record
 
     def write(self, record: Record, block: bytes | memoryview) -> None:
@@ -138,6 +140,8 @@ class Log:
             raise StorageError(f"cannot sync {self._directory} ({error.strerror}): check the disk") from error
         self._unsynced.clear()
         self._has_new_file = False
+        while self._streamed:  # or large files would push the replica's data out of memory
+            os.posix_fadvise(*self._streamed.pop(), _STRIDE_BYTES, os.POSIX_FADV_DONTNEED)
 
     def close(self) -> None:
         """Let go of all files."""
@@ -171,11 +175,13 @@ class Log:
         with contextlib.suppress(OSError):
             os.pwrite(self._file(segment), bytes(pages * PAGE_BYTES), at)
 
-    def _start_writing(self, place: int) -> None:
+    def _start_writing(self, place: int, is_stream: bool) -> None:
         """Let the disk work on the stride around a place while more blocks come in."""
         segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
         span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
         _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
+        if is_stream:
+            self._streamed.append((self._file(segment), at))
 
     def _check(self, fields: bytes) -> bytes:
         return blake3(fields, key=self._secret).digest(_CHECK_BYTES)

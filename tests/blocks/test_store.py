@@ -114,6 +114,15 @@ def test_puts_share_a_sync(tmp_path, monkeypatch, durable):
     assert len(synced) == durable
 
 
+def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monkeypatch):
+    store, calls, chance = opened(tmp_path), [], random.Random(0)
+    monkeypatch.setattr(os, "fdatasync", lambda _: calls.append("sync"))
+    monkeypatch.setattr(os, "posix_fadvise", lambda _, start, length, advice: calls.append((start, length, advice)))
+    for size, count in [(40_000, 60), (BLOCK_BYTES, 8)]:
+        fill(store, {name_of(block): block for block in (chance.randbytes(size) for _ in range(count))})
+    assert calls == ["sync", "sync", (2 << 20, 2 << 20, os.POSIX_FADV_DONTNEED)]
+
+
 def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_path, monkeypatch):
     store, blocks, synced = opened(tmp_path), blocks_of(0, 1), []
     (name,) = fill(store, blocks)
