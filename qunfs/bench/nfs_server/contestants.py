@@ -34,7 +34,7 @@ NFS_CORE_PARAM {{
     Enable_NLM = false;
     Enable_RQUOTA = false;
 }}
-NFSv4 {{ Graceless = true; RecoveryRoot = "/run/recovery"; }}
+NFSv4 {{ Graceless = true; UseGetpwnam = true; RecoveryRoot = "/run/recovery"; }}
 NFS_KRB5 {{ Active_krb5 = false; }}
 EXPORT {{
     FSAL {{ Name = VFS; }}
