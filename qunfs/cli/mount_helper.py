@@ -83,7 +83,7 @@ def helper(
     if not fake:
         _await_predecessor(request)
         start(request, keeps_group=True)
-        _register(request)
+        _register(request, is_netdev="_netdev" in ",".join(options or []).split(","))
 
 
 def _sorted_out(options: list[str], sloppy: bool) -> tuple[dict[str, str], list[str]]:
@@ -116,16 +116,17 @@ def _await_predecessor(request: MountRequest) -> None:
         processes.wait_gone(ending, request.wait_seconds)
 
 
-def _register(request: MountRequest) -> None:
-    """Enter the mount in mount(8)'s own table.
+def _register(request: MountRequest, is_netdev: bool) -> None:
+    """Enter the mount in mount(8)'s own table, which then makes no entry itself.
 
     Otherwise root's umount(8) takes the type of an absolute path from statfs(2), which says "fuse",
     and misses our helper.
     """
     if os.geteuid() == 0:
-        command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o", "x-qunfs"]
+        command = ["mount", "--fake", "--internal-only", "--no-canonicalize", "-t", "fuse.qunfs", "-o"]
+        command += ["_netdev" if is_netdev else "x-qunfs", str(request.cluster.directory), str(request.mountpoint)]
         with contextlib.suppress(OSError):  # the mount works all the same
-            subprocess.run([*command, request.cluster.directory, request.mountpoint], capture_output=True, check=False)
+            subprocess.run(command, capture_output=True, check=False)
 
 
 def main() -> None:

@@ -96,6 +96,12 @@ def test_umount_waits_for_the_process_of_the_mount(machine: Machine, system: Sys
     assert "--foreground" not in machine.run(f"mktemp -p mnt; umount {words}; {still_there}")
 
 
+def test_netdev_stays_in_the_table_after_an_earlier_mount(machine: Machine) -> None:
+    machine.run("mount -t qunfs cluster mnt; qunfs umount mnt; mount -t qunfs cluster mnt -o _netdev")
+    machine.run("umount -a -O _netdev -t fuse.qunfs")
+    machine.run("findmnt mnt", 1)
+
+
 def test_an_ordinary_user_mounts_and_unmounts(machine: Machine, nobody: str) -> None:
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():
         pytest.skip("set-user-ID programs gain nothing here")
