@@ -44,7 +44,6 @@ from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.reopening import is_first_attempt, part_of_open
 from qunfs.fuse_client.replicated_io import ReplicatedIO
 from qunfs.fuse_client.replication import Replication
-from qunfs.fuse_client.roots import is_replicated
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
@@ -266,9 +265,7 @@ class QunfsOperations(pyfuse3.Operations):
     async def _follow_while_named(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         """An open file is about to lose a name.  Once it has none, nobody can ask what others have written to it."""
         file = self._files.find(self._files.names.object_at(parent_inode, name) or ABSENT)
-        if file is None or not is_replicated(file):
-            return
-        if file.root_ctime != file.known.ctime or self._files.cached(file.object) is None:
+        if file is not None and isinstance(self._io, ReplicatedIO) and self._io.may_be_outdated(file):
             with self._files.using(file.object), suppress(StatusError):
                 await self._io.know(file, self._credentials.of(ctx))
 

@@ -163,9 +163,12 @@ class ReplicatedIO(FileIO):
 
     async def find_end(self, handle: Handle) -> None:
         """Before an append, for which the kernel never asks for attributes."""
-        file = handle.file
-        if is_replicated(file) and (file.root_ctime != file.known.ctime or self._files.cached(file.object) is None):
+        if self.may_be_outdated(handle.file):
             await self._catch_up(handle)
+
+    def may_be_outdated(self, file: OpenFile) -> bool:
+        """Whether a file has a root that is older than its attributes, or these have expired."""
+        return is_replicated(file) and (file.root_ctime != file.known.ctime or self._files.cached(file.object) is None)
 
     def write(self, handle: Handle, offset: int, data: bytes) -> int:
         file = handle.file
