@@ -23,6 +23,7 @@ from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.errors import GONE, StatusError
 from qunfs.fuse_client.gathering import Gathering
+from qunfs.fuse_client.kernel_sizes import KernelSizes
 from qunfs.fuse_client.name_cache import NameCache
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.ids import is_file
@@ -182,8 +183,7 @@ class Files:
         self._open: dict[int, OpenFile] = {}
         self.longer: Final[set[int]] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
-        self.kernel_sizes: Final[OrderedDict[int, int]] = OrderedDict()
-        """The size that the kernel most likely has of each file, where contents are replicated."""
+        self.kernel_sizes: Final = KernelSizes()
         self._atimes: OrderedDict[int, int] = OrderedDict()
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""

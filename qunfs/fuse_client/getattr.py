@@ -9,7 +9,7 @@ import pyfuse3
 
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.errors import GONE
-from qunfs.fuse_client.files import Files, OpenFile, remember
+from qunfs.fuse_client.files import Files, OpenFile
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -51,7 +51,7 @@ class AttributeReader:
         self._files.longer.discard(attributes.fileid)
         seen = self._files.seen_here(attributes)
         if REPLICATED in self._files.stores:
-            remember(self._files.kernel_sizes, seen.fileid, seen.size)
+            self._files.kernel_sizes.answered(seen.fileid, seen.size)
         entry_timeout = (asked if bound is None else bound) + self._entry_timeout - self._cache.now()
         return entry_attributes(seen, self._cache.left(asked), entry_timeout if entry_timeout > 0.0 else 0.0)
 

@@ -41,7 +41,7 @@ from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
-from qunfs.fuse_client.reopening import is_first_attempt, part_of_open
+from qunfs.fuse_client.reopening import Reopenings, part_of_open
 from qunfs.fuse_client.replicated_io import ReplicatedIO
 from qunfs.fuse_client.replication import Replication
 from qunfs.fuse_client.setattr import AttributeWriter
@@ -92,10 +92,12 @@ class QunfsOperations(pyfuse3.Operations):
         caches = CacheUpdates(files, directories)
 
         self._replication = replication
+        self._reopenings: Reopenings | None = None
         if replication is None:
             self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
         else:
-            self._io = ReplicatedIO(service, contents, files, void_in_kernel, replication, revalidate=revalidate)
+            self._reopenings = reopenings = Reopenings(files.kernel_sizes, void_in_kernel, replication.nursery)
+            self._io = ReplicatedIO(service, contents, files, reopenings.void, replication, revalidate=revalidate)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._io, self._handles
@@ -295,9 +297,15 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
+        if self._reopenings is not None:
+            self._reopenings.arrived(inode, ctx.pid)
         handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
-        if isinstance(self._io, ReplicatedIO):
-            self._io.require_known_size(handle, is_first_attempt(ctx.pid))
+        if self._reopenings is not None:
+            try:
+                await self._reopenings.require_size(handle.file, ctx.pid)
+            except BaseException:
+                FileIO.abandon(self._io, handle)  # the kernel has dropped no pages for it, so none become trusted
+                raise
         handle.credentials = caller_of(ctx, credentials)
         return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags), keep_cache=handle.keeps_pages)
 

@@ -2,20 +2,28 @@
 
 The answer to an open cannot carry a size, and sendfile(2), mappings and appends go by the one that the kernel has,
 even if it is void.  After ESTALE the kernel asks and tries again, but only once: a second ESTALE reaches the program.
+It would throw the answers away if the attributes were voided meanwhile.  So the threads that open a file take turns,
+and voiding waits for the end of a turn.
 """
 
 import errno
 import functools
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from typing import Any, Final, ParamSpec, TypeVar
 
 import pyfuse3
+import trio
 
-from qunfs.fuse_client.files import remember
+from qunfs.fuse_client.files import OpenFile, remember
+from qunfs.fuse_client.kernel_sizes import KernelSizes
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+TURN_S: Final = 2.0
+"""How long to wait for a thread to come again.  It may have been killed, or have found the name gone."""
 
 _retrying: Final[OrderedDict[int, bool]] = OrderedDict()
 """The threads that have got ESTALE since their last open."""
@@ -39,3 +47,72 @@ def part_of_open(handler: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Co
 def is_first_attempt(thread: int) -> bool:
     """To be asked once for each open.  Threads outside the mount's pid namespace are all 0, so nobody can tell."""
     return not _retrying.pop(thread, False) and thread != 0
+
+
+@dataclass(eq=False, slots=True)
+class _Turn:
+    """From a thread's ESTALE to its next open."""
+
+    thread: int
+    file: OpenFile
+    size: int
+    changes: int
+    owes_void: bool = False
+    has_come: bool = False
+    over: trio.Event = field(default_factory=trio.Event)
+
+
+class Reopenings:
+    """Those under way at a mount.  All voiding of its files has to pass here."""
+
+    def __init__(self, sizes: KernelSizes, void: Callable[[int], None], nursery: trio.Nursery) -> None:
+        self._sizes, self._void, self._nursery = sizes, void, nursery
+        self._turns: dict[int, _Turn] = {}
+
+    def void(self, obj: int) -> None:
+        """Now, or when the turn is over.  A read must not wait for that: it has pages locked that the thread needs."""
+        if obj in self._turns:
+            self._turns[obj].owes_void = True
+        else:
+            self._void(obj)
+
+    def arrived(self, obj: int, thread: int) -> None:
+        """An open of a thread's has come, so the kernel is done with the answers that it got before."""
+        for turn in [turn for turn in self._turns.values() if turn.thread == thread]:
+            turn.has_come = turn.file.object == obj
+            self._end(turn)
+
+    async def require_size(self, file: OpenFile, thread: int) -> None:
+        """Return when the kernel has the size that an open has just learned, or a later one; else raise ESTALE."""
+        obj, can_retry = file.object, is_first_attempt(thread)
+        if file.draft is None:
+            return
+        if earlier := self._turns.get(obj):
+            await earlier.over.wait()
+        while later := self._turns.get(obj):
+            await later.over.wait()
+            if later.has_come:
+                return
+        if not self._sizes.may_differ(obj, file.size):
+            return
+        self._void(obj)
+        if can_retry:
+            self._turns[obj] = turn = _Turn(thread, file, file.size, file.changes)
+            self._nursery.start_soon(self._limit, turn)
+            raise pyfuse3.FUSEError(errno.ESTALE)
+
+    async def _limit(self, turn: _Turn) -> None:
+        with trio.move_on_after(TURN_S):
+            await turn.over.wait()
+        if not turn.over.is_set():
+            self._end(turn)
+
+    def _end(self, turn: _Turn) -> None:
+        """A write on this mount makes the kernel throw answers away too, and cannot be held back."""
+        obj, was_written = turn.file.object, turn.file.dirty or turn.file.changes != turn.changes
+        del self._turns[obj]
+        if turn.has_come and not was_written and self._sizes.likely(obj) == turn.size:
+            self._sizes.certain(obj, turn.size)
+        if turn.owes_void:
+            self._void(obj)
+        turn.over.set()

@@ -1,14 +1,12 @@
 """Files whose bytes the cluster keeps.  Writes stay in memory until a commit; local contents work as ever."""
 
 import contextlib
-import errno
 import logging
 import mmap
 import os
 from collections.abc import Callable
 from typing import Final
 
-import pyfuse3
 import trio
 
 from qunfs.blocks.draft import Draft
@@ -81,18 +79,7 @@ class ReplicatedIO(FileIO):
             super().abandon(handle)
             raise StatusError(nfsstat3.NFS3ERR_STALE if file.removed else nfsstat3.NFS3ERR_ACCES)
         handle.keeps_pages, handle.rebases = self._roots.has_good_pages(file), file.rebases
-        if flags & os.O_TRUNC and obj in self._files.kernel_sizes:
-            self._files.kernel_sizes[obj] = 0
         return handle
-
-    def require_known_size(self, handle: Handle, can_retry: bool) -> None:
-        """End a new handle with ESTALE if the kernel has another size, and is going to open the file again."""
-        file = handle.file
-        if file.draft is not None and self._files.kernel_sizes.get(file.object, file.size) != file.size:
-            self._void(file.object)
-            if can_retry:
-                super().abandon(handle)
-                raise pyfuse3.FUSEError(errno.ESTALE)
 
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
         handle = super().opened_new(attributes, credentials, flags)
@@ -175,9 +162,8 @@ class ReplicatedIO(FileIO):
         if not is_replicated(file):
             return super().write(handle, offset, data)
         draft, end = self._roots.draft_of(file), file.size
-        kernel_size = self._files.kernel_sizes.get(file.object)
-        if kernel_size is not None:
-            self._files.kernel_sizes[file.object] = max(kernel_size, offset + len(data))
+        kernel_size = self._files.kernel_sizes.likely(file.object)
+        self._files.kernel_sizes.written(file.object, offset + len(data))
         if handle.appends and offset != end and _is_append(handle, offset, end, kernel_size):
             offset = end  # the kernel went by a size from before another mount's commit
             file.rebases += 1
@@ -279,6 +265,7 @@ class ReplicatedIO(FileIO):
                         await self._send(file, new, credentials, guard)
                 if not file.removed:
                     self._settle(file, file.changes)
+                    self._files.kernel_sizes.certain(file.object, new.size or 0)
                     return
                 if file.draft is not None:
                     await _store_removed(file, file.draft, new.size or 0)

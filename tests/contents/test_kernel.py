@@ -277,6 +277,28 @@ def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, re
         writing.result()
 
 
+def test_many_senders_beside_a_writer_get_all_that_was_closed(paths):
+    (here, there), closed = paths, [1]
+    there.write_bytes(b"x")
+
+    def write():
+        for _ in range(4000 if FULL else 200):
+            with opened(there, os.O_WRONLY | os.O_APPEND) as fd:
+                os.write(fd, b"x")
+            closed[0] += 1
+
+    def read(how):
+        while not writing.done():
+            (least,) = closed
+            with opened(here, os.O_RDONLY) as fd:
+                assert len(how(fd, None)) >= least
+
+    with ThreadPoolExecutor(9) as pool:
+        writing = pool.submit(write)
+        list(pool.map(read, [by_read] * 2 + [by_sendfile] * 6))
+        writing.result()
+
+
 def test_a_client_that_may_only_read_cannot_open_for_writing(machines, paths):
     paths[1].write_bytes(b"kept")
     add_client(machines.cluster.directory, "reader", rights="ro")

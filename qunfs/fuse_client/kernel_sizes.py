@@ -1,0 +1,54 @@
+"""The sizes that the kernel has of files whose contents are replicated.
+
+It takes a size from an answer only when the thread that asked runs again, and not at all if it has heard anything else
+of the file since it asked.  So a size that differs from the last is in doubt until ``reopening`` has made sure of it.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from typing import Final
+
+SIZES_MAX: Final = 16_384
+
+
+@dataclass(slots=True)
+class _Told:
+    size: int
+    in_doubt: bool = False
+
+
+class KernelSizes:
+    """Of the files that were last spoken of."""
+
+    def __init__(self) -> None:
+        self._told: OrderedDict[int, _Told] = OrderedDict()
+
+    def likely(self, obj: int) -> int | None:
+        told = self._told.get(obj)
+        return None if told is None else told.size
+
+    def may_differ(self, obj: int, size: int) -> bool:
+        told = self._told.get(obj)
+        return told is not None and (told.in_doubt or told.size != size)
+
+    def answered(self, obj: int, size: int) -> None:
+        """Attributes go to the kernel."""
+        told = self._told.get(obj)
+        if told is None:
+            self._told[obj] = _Told(size)
+            if len(self._told) > SIZES_MAX:
+                self._told.popitem(last=False)
+            return
+        self._told.move_to_end(obj)
+        if told.size != size:
+            told.size, told.in_doubt = size, True
+
+    def written(self, obj: int, end: int) -> None:
+        """The kernel raises the size by itself."""
+        if told := self._told.get(obj):
+            told.size = max(told.size, end)
+
+    def certain(self, obj: int, size: int) -> None:
+        """The kernel has this size, or is going to take it whatever happens."""
+        if obj in self._told:
+            self._told[obj] = _Told(size)
