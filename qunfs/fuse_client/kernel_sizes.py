@@ -14,7 +14,8 @@ SIZES_MAX: Final = 16_384
 @dataclass(slots=True)
 class _Told:
     size: int
-    in_doubt: bool = False
+    least: int | None = None
+    """While in doubt: the least that the kernel may have."""
 
 
 class KernelSizes:
@@ -29,19 +30,22 @@ class KernelSizes:
 
     def may_differ(self, obj: int, size: int) -> bool:
         told = self._told.get(obj)
-        return told is not None and (told.in_doubt or told.size != size)
+        return told is None or told.least is not None or told.size != size
+
+    def may_end_at(self, obj: int, offset: int) -> bool:
+        """Whether the size is in doubt, and the kernel may take this offset for the end."""
+        told = self._told.get(obj)
+        return told is not None and told.least is not None and offset >= told.least
 
     def answered(self, obj: int, size: int) -> None:
         """Attributes go to the kernel."""
         told = self._told.get(obj)
         if told is None:
-            self._told[obj] = _Told(size)
-            if len(self._told) > SIZES_MAX:
-                self._told.popitem(last=False)
+            self.certain(obj, size)
             return
         self._told.move_to_end(obj)
         if told.size != size:
-            told.size, told.in_doubt = size, True
+            told.size, told.least = size, min(size, told.size if told.least is None else told.least)
 
     def written(self, obj: int, end: int) -> None:
         """The kernel raises the size by itself."""
@@ -49,6 +53,7 @@ class KernelSizes:
             told.size = max(told.size, end)
 
     def certain(self, obj: int, size: int) -> None:
-        """The kernel has this size, or is going to take it whatever happens."""
-        if obj in self._told:
-            self._told[obj] = _Told(size)
+        """The kernel has this size, or has asked for it in a truncation."""
+        self._told[obj] = _Told(size)
+        if len(self._told) > SIZES_MAX:
+            self._told.popitem(last=False)

@@ -189,6 +189,8 @@ class QunfsOperations(pyfuse3.Operations):
         try:
             return await self._lookup(parent_inode, name, ctx)
         except pyfuse3.FUSEError as error:
+            if error.errno == errno.ENOENT and self._reopenings is not None:
+                self._reopenings.not_found((parent_inode, name), ctx.pid)
             kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
             if kept is None:
                 raise
@@ -200,7 +202,8 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         if name == b".":
             return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
-        known = self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
+        must_ask = self._reopenings is not None and self._reopenings.looks_up((parent_inode, name), ctx.pid)
+        known = None if must_ask else self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
         if known is not None:
             return known
         return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)

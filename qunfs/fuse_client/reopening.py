@@ -22,8 +22,10 @@ from qunfs.fuse_client.kernel_sizes import KernelSizes
 P = ParamSpec("P")
 T = TypeVar("T")
 
-TURN_S: Final = 2.0
-"""How long to wait for a thread to come again.  It may have been killed, or have found the name gone."""
+TURN_S: Final = 1.0
+"""How long to wait for a thread to come again.  It may have been killed."""
+WAIT_S: Final = 2 * TURN_S
+"""How long an open waits for the turns of others, all together."""
 
 _retrying: Final[OrderedDict[int, bool]] = OrderedDict()
 """The threads that have got ESTALE since their last open."""
@@ -63,11 +65,13 @@ class _Turn:
 
 
 class Reopenings:
-    """Those under way at a mount.  All voiding of its files has to pass here."""
+    """Those under way at a mount."""
 
     def __init__(self, sizes: KernelSizes, void: Callable[[int], None], nursery: trio.Nursery) -> None:
         self._sizes, self._void, self._nursery = sizes, void, nursery
         self._turns: dict[int, _Turn] = {}
+        self._missed: OrderedDict[int, tuple[int, bytes]] = OrderedDict()
+        """By thread, the directory and name at which its second attempt seems to have ended."""
 
     def void(self, obj: int) -> None:
         """Now, or when the turn is over.  A read must not wait for that: it has pages locked that the thread needs."""
@@ -76,23 +80,31 @@ class Reopenings:
         else:
             self._void(obj)
 
+    def looks_up(self, place: tuple[int, bytes], thread: int) -> bool:
+        """Whether it takes fresh attributes: something else has used up the second attempt of the thread's open."""
+        if self._missed.pop(thread, None) == place:  # the kernel asks twice for a name that it knew
+            remember(_retrying, thread, True)
+        return thread != 0 and thread in _retrying and not self._turns_of(thread)
+
+    def not_found(self, place: tuple[int, bytes], thread: int) -> None:
+        """No open is going to follow a lookup."""
+        if _retrying.pop(thread, False):
+            remember(self._missed, thread, place)
+        for turn in self._turns_of(thread):
+            self._end(turn)
+
     def arrived(self, obj: int, thread: int) -> None:
         """An open of a thread's has come, so the kernel is done with the answers that it got before."""
-        for turn in [turn for turn in self._turns.values() if turn.thread == thread]:
+        self._missed.pop(thread, None)
+        for turn in self._turns_of(thread):
             turn.has_come = turn.file.object == obj
             self._end(turn)
 
     async def require_size(self, file: OpenFile, thread: int) -> None:
         """Return when the kernel has the size that an open has just learned, or a later one; else raise ESTALE."""
         obj, can_retry = file.object, is_first_attempt(thread)
-        if file.draft is None:
+        if file.draft is None or (obj in self._turns and await self._others_bring_it(obj)):
             return
-        if earlier := self._turns.get(obj):
-            await earlier.over.wait()
-        while later := self._turns.get(obj):
-            await later.over.wait()
-            if later.has_come:
-                return
         if not self._sizes.may_differ(obj, file.size):
             return
         self._void(obj)
@@ -100,6 +112,21 @@ class Reopenings:
             self._turns[obj] = turn = _Turn(thread, file, file.size, file.changes)
             self._nursery.start_soon(self._limit, turn)
             raise pyfuse3.FUSEError(errno.ESTALE)
+
+    async def _others_bring_it(self, obj: int) -> bool:
+        """Wait until it is nobody's turn, or until one has succeeded that began after this call."""
+        with trio.move_on_after(WAIT_S):
+            await self._turns[obj].over.wait()
+            while later := self._turns.get(obj):
+                await later.over.wait()
+                if later.has_come:
+                    return True
+        if obj in self._turns:
+            self._end(self._turns[obj])
+        return False
+
+    def _turns_of(self, thread: int) -> list[_Turn]:
+        return [turn for turn in self._turns.values() if turn.thread == thread]
 
     async def _limit(self, turn: _Turn) -> None:
         with trio.move_on_after(TURN_S):

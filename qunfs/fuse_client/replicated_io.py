@@ -15,6 +15,7 @@ from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import GONE, StatusError
 from qunfs.fuse_client.file_io import FileIO
 from qunfs.fuse_client.files import Files, Handle, OpenFile, may_read, may_write
+from qunfs.fuse_client.kernel_sizes import KernelSizes
 from qunfs.fuse_client.mapped import is_write_back
 from qunfs.fuse_client.replication import Replication
 from qunfs.fuse_client.roots import Roots, is_replicated
@@ -161,10 +162,10 @@ class ReplicatedIO(FileIO):
         file = handle.file
         if not is_replicated(file):
             return super().write(handle, offset, data)
-        draft, end = self._roots.draft_of(file), file.size
-        kernel_size = self._files.kernel_sizes.likely(file.object)
-        self._files.kernel_sizes.written(file.object, offset + len(data))
-        if handle.appends and offset != end and _is_append(handle, offset, end, kernel_size):
+        draft, end, sizes = self._roots.draft_of(file), file.size, self._files.kernel_sizes
+        is_misplaced = handle.appends and offset != end and _is_append(handle, offset, end, sizes)
+        sizes.written(file.object, offset + len(data))
+        if is_misplaced:
             offset = end  # the kernel went by a size from before another mount's commit
             file.rebases += 1
             self._roots.distrust_pages(file)
@@ -302,9 +303,11 @@ def _require_access(attributes: fattr3, flags: int, who: Credentials) -> None:
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 
-def _is_append(handle: Handle, offset: int, end: int, kernel_size: int | None) -> bool:
+def _is_append(handle: Handle, offset: int, end: int, sizes: KernelSizes) -> bool:
     """Requests do not say it: fcntl(2) can take O_APPEND away, and pages of a mapping come by any descriptor."""
+    obj = handle.file.object
+    kernel_size = sizes.likely(obj)
     if offset == kernel_size or offset > end:
         return True
-    may_be_behind = kernel_size is None or handle.rebases != handle.file.rebases
+    may_be_behind = kernel_size is None or handle.rebases != handle.file.rebases or sizes.may_end_at(obj, offset)
     return may_be_behind and not (handle.can_map and offset % mmap.PAGESIZE == 0)

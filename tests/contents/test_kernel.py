@@ -299,6 +299,41 @@ def test_many_senders_beside_a_writer_get_all_that_was_closed(paths):
         writing.result()
 
 
+def sent(path):
+    with opened(path, os.O_RDONLY) as fd:
+        return by_sendfile(fd, None)
+
+
+def grown_behind_the_kernel(here, there):
+    there.write_bytes(b"1")
+    assert here.read_bytes() == b"1"
+    here.stat()
+    there.write_bytes(b"12")
+
+
+@pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_WRONLY | os.O_CREAT])
+def test_an_open_that_finds_its_name_gone_leaves_the_next_its_second_attempt(paths, flags):
+    here, there = paths
+    for suffix in ("", ".other"):
+        grown_behind_the_kernel(here.with_suffix(suffix), there.with_suffix(suffix))
+    there.rename(there.with_suffix(".rotated"))
+    assert not here.with_suffix(".none").exists()  # so the mount learns that the directory has changed
+    with contextlib.suppress(FileNotFoundError):
+        os.close(os.open(here, flags))
+    assert sent(here.with_suffix(".other")) == b"12"
+
+
+def test_a_replaced_symlink_leads_to_the_present_size(paths):
+    here, there = paths
+    there.mkdir()
+    for suffix in (".link", ".new"):
+        there.with_suffix(suffix).symlink_to(f"{there.name}/f")
+    assert here.with_suffix(".link").is_symlink()
+    grown_behind_the_kernel(here / "f", there / "f")
+    there.with_suffix(".new").rename(there.with_suffix(".link"))
+    assert sent(here.with_suffix(".link")) == b"12"
+
+
 def test_a_client_that_may_only_read_cannot_open_for_writing(machines, paths):
     paths[1].write_bytes(b"kept")
     add_client(machines.cluster.directory, "reader", rights="ro")

@@ -7,9 +7,9 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client import reopening
+from qunfs.fuse_client import kernel_sizes, reopening
 from qunfs.fuse_client.kernel_sizes import KernelSizes
-from qunfs.fuse_client.reopening import TURN_S, Reopenings
+from qunfs.fuse_client.reopening import TURN_S, WAIT_S, Reopenings
 
 OBJ = 7
 
@@ -135,3 +135,39 @@ async def test_a_size_stays_in_doubt_beside_a_write(nursery, autojump_clock):
     world.closed, world.file.dirty = 1, True
     await world.open(1)
     assert world.sizes.may_differ(OBJ, 1)
+
+
+async def refused_once(world, thread):
+    with pytest.raises(pyfuse3.FUSEError):
+        await world.attempt(thread)
+    reopening._retrying[thread] = True
+
+
+async def test_many_threads_that_never_come_again_hold_up_nobody_for_long(nursery, autojump_clock):
+    world = World(nursery)
+    world.closed = 1
+    with trio.fail_after(1.1 * WAIT_S):
+        async with trio.open_nursery() as killed:
+            for thread in range(1, 9):
+                killed.start_soon(refused_once, world, thread)
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+async def test_a_turn_ends_at_a_name_that_is_gone(nursery, autojump_clock, is_back):
+    world = World(nursery)
+    world.closed = 1
+    await refused_once(world, 1)
+    world.reopenings.not_found((1, b"log"), 1)
+    with trio.fail_after(TURN_S / 2):
+        await world.open(2)
+    world.reopenings.looks_up((1, b"log" if is_back else b"other"), 1)
+    assert reopening.is_first_attempt(1) != is_back
+
+
+async def test_a_size_that_was_forgotten_is_made_sure_of(nursery, autojump_clock):
+    world = World(nursery)
+    for other in range(kernel_sizes.SIZES_MAX):
+        world.sizes.answered(OBJ + 1 + other, 0)
+    world.closed = world.file.size = 1
+    await world.open(1)
+    assert (world.size, world.sizes.may_differ(OBJ, 1)) == (1, False)
