@@ -119,7 +119,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
             announce(NOTE, line)
-        qunfs.fuse_client.request_loop.enable(core.fileno(), core.take_replies)
+        qunfs.fuse_client.request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None)
         garbage_collection.collect_rarely()
 
         def on_ready() -> None:

@@ -5,8 +5,8 @@ than most requests take to answer.  Most of the time one program makes one reque
 has answered one can just as well read the next.  :func:`enable` gives pyfuse3 a lock and a wait that know this, by the
 same seam that its asyncio mode uses.
 
-A task that reads on keeps trio waiting.  It stops as soon as anything else can run, when the other descriptor (that of
-the connections to the replicas) has something that a task waits for, and at the latest after TURN_S.
+A task that reads on keeps trio waiting.  It stops as soon as anything else can run, when replicas or block servers
+have sent something that a task waits for, and at the latest after TURN_S.
 """
 
 import atexit
@@ -88,10 +88,20 @@ class Ticks:
 class RequestWait:
     """Waits for requests; ``other``: a descriptor that has precedence, if any."""
 
-    def __init__(self, other: int | None, ticks: Ticks | None = None, serve_other: Callable[[], bool] = bool) -> None:
-        """``serve_other`` deals with that descriptor at once, and says False if that takes trio."""
+    def __init__(
+        self,
+        other: int | None,
+        ticks: Ticks | None = None,
+        serve_other: Callable[[], bool] = bool,
+        blocks: int | None = None,
+    ) -> None:
+        """``serve_other`` deals with that descriptor at once, and says False if that takes trio.
+
+        ``blocks``: the descriptor of the connections to the block servers, which always takes trio.
+        """
         self._serve_other = serve_other
         self._other = other
+        self._blocks = blocks
         self._ticks = ticks
         self._polls: dict[int, select.poll] = {}
         self._turn_ends = 0.0
@@ -102,9 +112,9 @@ class RequestWait:
         ready = self._polls.get(fd)
         if ready is None:
             ready = self._polls[fd] = select.poll()
-            ready.register(fd, select.POLLIN)
-            if self._other is not None:
-                ready.register(self._other, select.POLLIN)
+            for watched in (fd, self._other, self._blocks):
+                if watched is not None:
+                    ready.register(watched, select.POLLIN)
         return ready
 
     async def readable(self, fd: int) -> None:
@@ -138,9 +148,9 @@ def _nothing_else_to_do() -> bool:
     return len(run_queue()) <= _NEXT_READER
 
 
-def enable(other: int | None, serve_other: Callable[[], bool] = bool) -> None:
+def enable(other: int | None, serve_other: Callable[[], bool] = bool, blocks: int | None = None) -> None:
     """Have pyfuse3 wait so from now on in this process; for the main thread."""
-    wait = RequestWait(other, Ticks(), serve_other)
+    wait = RequestWait(other, Ticks(), serve_other, blocks)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
         current_task=trio.lowlevel.current_task,

@@ -120,6 +120,18 @@ async def test_the_other_descriptor_goes_first(pipe: tuple[int, int]) -> None:
     os.close(replies_write)
 
 
+async def test_blocks_that_arrive_end_the_wait_outside_trio(
+    pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(request_loop, "TURN_S", 60.0)
+    os.write(pipe[1], b"x")
+    with open("/dev/zero", "rb") as blocks:  # noqa: ASYNC230 - it does not block
+        kernel = RequestWait(None, blocks=blocks.fileno())
+        for _ in range(3):  # the first begins the turn
+            with trio.testing.assert_checkpoints():
+                await kernel.readable(pipe[0])
+
+
 async def test_a_server_that_never_stops_sending_holds_up_no_request(
     pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
