@@ -7,10 +7,9 @@ import socket
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
 
 from qunfs import figures
-from qunfs.block_server import index
+from qunfs.block_server import index, priority
 from qunfs.block_server.answering import Answerer
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
@@ -20,8 +19,6 @@ from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
-_NICENESS: Final = 5
-"""Names must not wait behind contents."""
 MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
 
 
@@ -42,8 +39,10 @@ def run(
         if line is not None:
             service.reactor.add_reader(line.fileno(), lambda: figures.answer(line, service.figures))
         _announce(pid_file(cluster, server))
-        os.nice(_NICENESS)
         buffers.keep_freed()
+        priority.lower_process()
+        while not priority.lower_session():
+            service.step()
         while True:
             service.step()
     except sqlite3.DatabaseError as error:

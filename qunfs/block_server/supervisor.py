@@ -46,7 +46,7 @@ class Supervisor:
         self._thread.join(processes.STOP_SECONDS_MAX / 2)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(self._command, stdin=self._input)  # noqa: S603 - this program
+        return subprocess.Popen(self._command, stdin=self._input, start_new_session=True)  # noqa: S603 - this program
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2

@@ -14,6 +14,7 @@ import trio
 from qunfs import cluster, processes
 from qunfs.bench.lying_blocks import lying
 from qunfs.bench.system import processes_of, temporary_replicas
+from qunfs.block_server import priority
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import GET
@@ -68,6 +69,15 @@ async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp
         assert await errno_of(reader.get([bytes(32)])) == errno.EIO
         assert await errno_of(writer.put({bytes(32): b"garbage"})) == errno.EINVAL
         await until(reader.room)
+
+
+async def test_a_block_server_gives_way_and_its_replica_does_not(directory):
+    loaded = cluster.load(directory)
+    blocks, replica = block_pid(loaded, 0), processes.replica_pid(loaded, 0)
+    await until(lambda: os.getpriority(os.PRIO_PROCESS, blocks) > os.getpriority(os.PRIO_PROCESS, replica))
+    assert os.getsid(blocks) == blocks
+    group = Path(f"/proc/{blocks}/autogroup")
+    await until(lambda: not group.exists() or group.read_text().endswith(f" nice {priority.NICENESS}\n"))
 
 
 async def test_collection_is_for_keepers(directory):

@@ -1,0 +1,27 @@
+"""Names must not wait behind contents, so a block server gives way to its replica and to everybody else.
+
+Where Linux groups processes by session (autogroup, sched(7)), a niceness counts only within the session, and the
+replica would be charged for what its block server uses.  So that is started in a session of its own, and lowers both.
+"""
+
+import os
+from pathlib import Path
+from typing import Final
+
+NICENESS: Final = 10
+_OWN_GROUP: Final = Path("/proc/self/autogroup")
+
+
+def lower_process() -> None:
+    """Once, when the start is over."""
+    os.nice(NICENESS)
+
+
+def lower_session() -> bool:
+    """False if it is to be tried again: the kernel lets ordinary users do it ten times a second, all together."""
+    try:
+        if os.getsid(0) == os.getpid():
+            _OWN_GROUP.write_text(str(NICENESS))
+    except OSError as error:
+        return not isinstance(error, BlockingIOError)
+    return True
