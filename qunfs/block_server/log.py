@@ -16,7 +16,8 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
-from qunfs.blocks.names import BLOCK_BYTES, name_of
+from qunfs.block_server.uncached import Uncached
+from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
@@ -64,6 +65,7 @@ class Log:
         self._adopted: set[int] = set()
         self._has_new_file = True
         self._zeros_end = 0
+        self._uncached = Uncached(footprint(SEALED_BYTES_MAX))
         self.end = 0
         """The place behind the last record."""
 
@@ -114,6 +116,17 @@ class Log:
                 raise
             return None
         return block if name_of(block) == record.name else None
+
+    def serve(self, record: Record) -> bytes | None:
+        """The same for a client.  Without syncs a block is most likely in the cache, and not yet on the disk."""
+        length = footprint(record.size)
+        if self._durable and length > BLOCK_BYTES and self._uncached.is_new(record.place):
+            segment, at = divmod(record.place, SEGMENT_BYTES)
+            with contextlib.suppress(OSError):  # the ordinary read knows what that means
+                if whole := self._uncached.read(self._file(segment), at, length):
+                    block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
+                    return block if name_of(block) == record.name else None
+        return self.read(record)
 
     def erase(self, records: Iterable[Record]) -> None:
         """Give the room of records back, where the file system can make holes."""

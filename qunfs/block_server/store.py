@@ -93,7 +93,7 @@ class BlockStore:
     def get(self, name: bytes) -> bytes | None:
         """A block.  A damaged copy counts as none: to send it would be taken for a lie."""
         entry = self._find(name)
-        block = None if entry is None else self._log.read(entry.record)
+        block = None if entry is None else self._log.serve(entry.record)
         if entry is not None and block is None:
             log.error("a block in %s is damaged: check the disk, then: qunfs contents scrub", self._directory)
         return block

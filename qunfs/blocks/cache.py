@@ -7,6 +7,8 @@ from collections import OrderedDict
 from pathlib import Path
 from typing import IO, Final
 
+from qunfs.blocks.names import BLOCK_BYTES
+
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
 _LOOK_BYTES: Final = 4 * 1024 * 1024
@@ -88,6 +90,8 @@ class BlockCache:
     ) -> None:
         self._recent: OrderedDict[bytes, bytes] = OrderedDict()
         self._room = memory_bytes
+        self._passed: OrderedDict[bytes, None] = OrderedDict()
+        self._passed_max = (disk_bytes + memory_bytes) // BLOCK_BYTES
         self._ring: Ring | None = None
         if folder is not None:
             with contextlib.suppress(OSError):
@@ -120,6 +124,15 @@ class BlockCache:
             self._room += max(len(plain), _CHARGED_MIN)
             if self._ring is not None:
                 self._ring.add(name, plain)
+
+    def let_go(self, name: bytes) -> None:
+        """A stream has passed a block.  It stays only the second time, or one backup would push out all else."""
+        if name in self._passed or name not in self._recent:
+            return
+        self._room += max(len(self._recent.pop(name)), _CHARGED_MIN)
+        self._passed[name] = None
+        if len(self._passed) > self._passed_max:
+            self._passed.popitem(last=False)
 
     def close(self) -> None:
         if self._ring is not None:

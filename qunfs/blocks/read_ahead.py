@@ -11,9 +11,14 @@ from qunfs.blocks.draft import Draft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
 
-AHEAD_MAX: Final = 24
-"""Blocks: 6 MiB keep a gigabit link busy up to a round trip of 50 ms."""
-_TOGETHER: Final = 8
+AHEAD_MAX: Final = 32
+"""Blocks: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
+STREAM_FROM: Final = 32
+"""Blocks in order after which the rest is taken for a stream."""
+_TOGETHER: Final = 16
+"""Several for each server, which is then woken less often."""
+_DISORDER: Final = 8
+"""By how many blocks the kernel's reads may overtake each other."""
 _RUNS_MAX: Final = 256
 
 
@@ -24,6 +29,8 @@ class _Run:
     first: int
     last: int
     asked: int
+    passed: int
+    """The first that the cache has not been told to let go of."""
 
 
 class ReadAhead:
@@ -39,8 +46,8 @@ class ReadAhead:
             return
         first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
         run = self._runs.pop(obj, None)
-        if run is None or abs(first - run.last) > _TOGETHER:  # the kernel's reads overtake each other
-            run = _Run(first, last, first)
+        if run is None or abs(first - run.last) > _DISORDER:
+            run = _Run(first, last, first, first + STREAM_FROM)
         self._runs[obj] = run
         if len(self._runs) > _RUNS_MAX:
             self._runs.popitem(last=False)
@@ -48,10 +55,12 @@ class ReadAhead:
         ahead = min(AHEAD_MAX, 2 * (run.last - run.first))
         while run.asked < min(run.last + ahead, (draft.base.size - 1) // BLOCK_BYTES):
             indices = range(run.asked + 1, run.asked + 1 + min(max(ahead, 1), _TOGETHER))
-            self._nursery.start_soon(_fetch, draft, indices)
-            run.asked = indices[-1]
+            behind = range(run.passed, max(run.passed, first - _DISORDER))
+            self._nursery.start_soon(_move_on, draft, behind, indices)
+            run.asked, run.passed = indices[-1], behind.stop
 
 
-async def _fetch(draft: Draft, indices: range) -> None:
+async def _move_on(draft: Draft, behind: range, indices: range) -> None:
     with contextlib.suppress(OSError, QunfsError):  # the read itself is going to fail
+        await draft.let_go(behind)
         await draft.prefetch(indices)

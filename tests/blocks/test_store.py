@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import fcntl
 import itertools
 import os
 import random
@@ -14,7 +15,7 @@ import pytest
 from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
 from qunfs.block_server.store import RECENT_MAX, BlockStore
 from qunfs.blocks.messages import Status
-from qunfs.blocks.names import BLOCK_BYTES, name_of
+from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from tests.blocks.samples import IDENTITY, SEEDS, blocks_of
 from tests.blocks.small_disk import run_on_a_small_disk
@@ -121,6 +122,45 @@ def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monk
     for size, count in [(40_000, 60), (BLOCK_BYTES, 8)]:
         fill(store, {name_of(block): block for block in (chance.randbytes(size) for _ in range(count))})
     assert calls == ["sync", "sync", (2 << 20, 2 << 20, os.POSIX_FADV_DONTNEED)]
+
+
+def full_block(store):
+    block = random.Random(0).randbytes(SEALED_BYTES_MAX)
+    return fill(store, {name_of(block): block})[0], block
+
+
+def test_a_full_block_enters_the_kernels_cache_only_when_it_is_asked_for_again(tmp_path, monkeypatch):
+    def noting(file, buffers, at, preadv=os.preadv):
+        flags.append(fcntl.fcntl(file, fcntl.F_GETFL) & os.O_DIRECT)
+        return preadv(file, buffers, at)
+
+    store, flags = opened(tmp_path), []
+    try:
+        os.close(os.open(tmp_path / "format", os.O_RDONLY | os.O_DIRECT))
+    except OSError:
+        pytest.skip("the temporary folder has no O_DIRECT")
+    name, block = full_block(store)
+    monkeypatch.setattr(os, "preadv", noting)
+    assert [store.get(name) == block for _ in range(3)] == [True] * 3
+    assert flags == [os.O_DIRECT]
+    assert all(map(store.get, fill(store, blocks_of(0, 1))))
+
+
+def test_a_full_block_is_served_where_direct_reads_fail(tmp_path, monkeypatch):
+    def refusing(*_):
+        raise OSError(errno.EINVAL, "not here")
+
+    store = opened(tmp_path)
+    name, block = full_block(store)
+    monkeypatch.setattr(os, "preadv", refusing)
+    assert store.get(name) == block
+
+
+def test_a_full_block_that_is_damaged_is_not_served(tmp_path):
+    store = opened(tmp_path)
+    name, _ = full_block(store)
+    spoil(tmp_path, 100)
+    assert [store.get(name), store.get(name)] == [None, None]
 
 
 def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_path, monkeypatch):

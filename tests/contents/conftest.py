@@ -29,7 +29,7 @@ SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(
 
 class Blocks:
     def __init__(self):
-        self.kept, self.sent, self.gets, self.is_full = {}, 0, 0, False
+        self.kept, self.sent, self.gets, self.fetched, self.is_full = {}, 0, 0, 0, False
 
     async def put(self, blocks):
         await trio.lowlevel.checkpoint()
@@ -41,6 +41,7 @@ class Blocks:
     async def get(self, names):
         await trio.lowlevel.checkpoint()
         self.gets += 1
+        self.fetched += len(names)
         if not self.kept.keys() >= set(names):
             raise OSError(errno.EIO, "gone")
         return [self.kept[name] for name in names]

@@ -6,8 +6,10 @@ import random
 import pyfuse3
 import pytest
 import trio
+import trio.testing
 
 from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.blocks.read_ahead import STREAM_FROM
 from qunfs.fuse_client import replicated_io
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
@@ -171,3 +173,30 @@ async def test_cached_blocks_cost_no_message(mount, blocks):
     await one.put(obj, b"text")
     assert [await each.get(obj) for each in (one, two, two)] == [b"text"] * 3
     assert blocks.gets == 1
+
+
+async def test_an_append_finds_the_end_when_the_kernel_has_not_taken_the_last_answer(mount):
+    one, two = mount(), mount()
+    obj = await one.create()
+    await two.put(obj, b"12")
+    for size in (0, 1, 2):
+        one.files.kernel_sizes.answered(obj, size)
+    await one.put(obj, b"3", 1, os.O_WRONLY | os.O_APPEND)
+    assert await two.get(obj) == b"123"
+
+
+async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
+    one, two, count = mount(), mount(), 120  # which fit into the memory
+    obj, data = await one.create(), random.Random(2).randbytes(count * BLOCK_BYTES)
+    await one.put(obj, data)
+    fetched = []
+    for _ in range(3):
+        handle, before = await two.open(obj), blocks.fetched
+        for at in range(0, len(data), BLOCK_BYTES):
+            is_right = await two.io.fetch_and_read(handle, at, BLOCK_BYTES) == data[at : at + BLOCK_BYTES]
+            assert is_right
+            await trio.testing.wait_all_tasks_blocked()
+        fetched.append(blocks.fetched - before)
+    assert fetched[0] == count + 1  # and their node
+    assert count // 4 <= fetched[1] <= count - STREAM_FROM
+    assert fetched[2] == 0

@@ -44,15 +44,17 @@ def read(stage: Stage) -> list[Figures]:
         "plain copy": lambda: stage.timed(len(pieces), partial(plain.fetch, copier, len(pieces) * files.MIB)),
     }
     files.drop_pages([source, *(log for s in range(cluster.n) for log in cluster.blocks_directory(s).glob("*.log"))])
-    return stage.race("cold read", "MiB/s", sides) + stage.race("cold read, warm servers", "MiB/s", sides)
+    cold = stage.race("cold read", "MiB/s", sides)
+    by_mount()  # servers cache what they are asked for twice
+    return cold + stage.race("cold read, warm servers", "MiB/s", sides)
 
 
 def cached(stage: Stage) -> list[Figures]:
     """Opened and read again, against local contents: with the kernel's pages, then without."""
     paths = {"replicated": stage.large_file(stage.replicated), "local": stage.large_file(stage.local)}
-    for path in paths.values():
+    for path in [*paths.values()] * 2:  # a stream enters the block cache the second time
         files.drop_pages([path])
-        files.check(path, stage.pieces)  # which fills both caches
+        files.check(path, stage.pieces)
 
     def from_kernel(path: Path) -> Figures:
         files.read(path)
