@@ -16,6 +16,11 @@ _CHARGED_MIN: Final = 4096
 """What a smaller block counts as, which bounds the memory for names."""
 
 
+def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
+    """How much the cache may have of a disk, of which it has taken some already."""
+    return (taken + disk.f_bavail * disk.f_frsize) // 4
+
+
 class Ring:
     """A nameless file that is written round and round.  A block that is used when its turn is near moves ahead."""
 
@@ -74,8 +79,7 @@ class Ring:
     def _keep_to_share(self) -> None:
         """While the file grows: the disk may have filled since, and what is left may be a replica's reserve."""
         with contextlib.suppress(OSError):
-            disk = os.fstatvfs(self._file.fileno())
-            share = (self._head + disk.f_bavail * disk.f_frsize) // 4
+            share = _share_of(os.fstatvfs(self._file.fileno()), self._head)
             self._capacity = min(self._capacity, max(self._head, share))
 
     def close(self) -> None:
@@ -95,8 +99,7 @@ class BlockCache:
         self._ring: Ring | None = None
         if folder is not None:
             with contextlib.suppress(OSError):
-                disk = os.statvfs(folder)
-                capacity = min(disk_bytes, disk.f_bavail * disk.f_frsize // 4)
+                capacity = min(disk_bytes, _share_of(os.statvfs(folder)))
                 self._ring = Ring(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - until close
 
     def __contains__(self, name: bytes) -> bool:
