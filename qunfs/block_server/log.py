@@ -89,11 +89,11 @@ class Log:
         length, left = footprint(len(block)), SEGMENT_BYTES - self.end % SEGMENT_BYTES
         record = Record(name, self.end if length <= left else self.end + left, len(block), owner)
         self.write(record, block)
-        self.end = record.place + length
+        before, self.end = self.end, record.place + length
         if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end:
             self._write_zeros()
-        elif self._durable and record.place // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
-            self._start_writing(record.place, is_stream=length > BLOCK_BYTES)
+        elif self._durable and before // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
+            self._start_writing(before, is_stream=length > BLOCK_BYTES)
         return record
 
     def write(self, record: Record, block: bytes | memoryview) -> None:
@@ -191,6 +191,8 @@ class Log:
     def _start_writing(self, place: int, is_stream: bool) -> None:
         """Let the disk work on the stride around a place while more blocks come in."""
         segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
+        if segment not in self._files:  # the last one, which may have been removed
+            return
         span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
         _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
         if is_stream:

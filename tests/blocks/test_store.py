@@ -124,6 +124,26 @@ def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monk
     assert calls == ["sync", "sync", (2 << 20, 2 << 20, os.POSIX_FADV_DONTNEED)]
 
 
+def test_so_does_the_end_of_a_segment(tmp_path, monkeypatch):
+    store, starts = opened(tmp_path), []
+    fill(store, blocks_of(0, 1))
+    store._log.end = SEGMENT_BYTES - PAGE_BYTES
+    store.page(b"")
+    monkeypatch.setattr(os, "posix_fadvise", lambda _, start, *__: starts.append(start))
+    full_block(store)
+    assert starts == [SEGMENT_BYTES - (2 << 20)]
+
+
+def test_the_log_goes_on_behind_a_full_segment_that_was_removed(tmp_path):
+    store = opened(tmp_path)
+    names = fill(store, blocks_of(0, 1))
+    store._log.end = SEGMENT_BYTES - PAGE_BYTES
+    store.condemn(names, now())
+    assert store.delete(names, now())
+    name, block = full_block(store)
+    assert store.get(name) == block
+
+
 def full_block(store):
     block = random.Random(0).randbytes(SEALED_BYTES_MAX)
     return fill(store, {name_of(block): block})[0], block
