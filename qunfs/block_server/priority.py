@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 NICENESS: Final = 10
-_OWN_GROUP: Final = Path("/proc/self/autogroup")
+_NICENESS_MAX: Final = 19
 
 
 def lower_process() -> None:
@@ -21,7 +21,8 @@ def lower_session() -> bool:
     """False if it is to be tried again: the kernel lets ordinary users do it ten times a second, all together."""
     try:
         if os.getsid(0) == os.getpid():
-            _OWN_GROUP.write_text(str(NICENESS))
+            replicas = int(Path(f"/proc/{os.getppid()}/autogroup").read_text().rpartition(" ")[2] or 0)
+            Path("/proc/self/autogroup").write_text(str(min(_NICENESS_MAX, max(0, replicas) + NICENESS)))
     except OSError as error:
         return not isinstance(error, BlockingIOError)
     return True
