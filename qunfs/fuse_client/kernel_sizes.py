@@ -9,13 +9,14 @@ from dataclasses import dataclass
 from typing import Final
 
 SIZES_MAX: Final = 16_384
+_EARLIER_MAX: Final = 32
 
 
 @dataclass(slots=True)
 class _Told:
     size: int
-    least: int | None = None
-    """While in doubt: the least that the kernel may have."""
+    earlier: tuple[int, ...] = ()
+    """While it is in doubt: the others that the kernel may have."""
 
 
 class KernelSizes:
@@ -30,12 +31,12 @@ class KernelSizes:
 
     def may_differ(self, obj: int, size: int) -> bool:
         told = self._told.get(obj)
-        return told is None or told.least is not None or told.size != size
+        return told is None or bool(told.earlier) or told.size != size
 
     def may_end_at(self, obj: int, offset: int) -> bool:
         """Whether the size is in doubt, and the kernel may take this offset for the end."""
         told = self._told.get(obj)
-        return told is not None and told.least is not None and offset >= told.least
+        return told is not None and offset in told.earlier
 
     def answered(self, obj: int, size: int) -> None:
         """Attributes go to the kernel."""
@@ -45,12 +46,14 @@ class KernelSizes:
             return
         self._told.move_to_end(obj)
         if told.size != size:
-            told.size, told.least = size, min(size, told.size if told.least is None else told.least)
+            told.size, told.earlier = size, (told.size, *told.earlier)[:_EARLIER_MAX]
 
     def written(self, obj: int, end: int) -> None:
         """The kernel raises the size by itself."""
         if told := self._told.get(obj):
             told.size = max(told.size, end)
+            if told.earlier:
+                told.earlier = tuple(max(size, end) for size in told.earlier)
 
     def certain(self, obj: int, size: int) -> None:
         """The kernel has this size, or has asked for it in a truncation."""
