@@ -121,9 +121,10 @@ class Draft:
         await self._vault.prefetch([await tree.name_at(self._vault, root, index) for index in indices])
 
     async def let_go(self, indices: range) -> None:
-        """Tell the cache that a stream has passed blocks.  Raises OSError."""
+        """Tell the cache that a stream has passed blocks, but for those that a commit needs.  Raises OSError."""
         for index in indices:
-            self._vault.cache.let_go(await tree.name_at(self._vault, self.base.root, index))
+            if index not in self._patches:
+                self._vault.cache.let_go(await tree.name_at(self._vault, self.base.root, index))
 
     async def store(
         self, size: int | None = None, *, cached: bool = True, whole: dict[int, bytes] | None = None

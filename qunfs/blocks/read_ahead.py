@@ -1,7 +1,8 @@
 """Fetches the blocks that a program is about to read, the more the longer it has read in order."""
 
 import contextlib
-from collections import OrderedDict
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,14 +13,15 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
 
 AHEAD_MAX: Final = 32
-"""Blocks: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
+"""Blocks, for all streams together: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
 STREAM_FROM: Final = 32
 """Blocks in order after which the rest is taken for a stream."""
-_TOGETHER: Final = 16
-"""Several for each server, which is then woken less often."""
+_AHEAD_MIN: Final = 4
 _DISORDER: Final = 8
 """By how many blocks the kernel's reads may overtake each other."""
 _RUNS_MAX: Final = 256
+_LATELY: Final = 64
+"""Reads by which streams are counted."""
 
 
 @dataclass(slots=True)
@@ -39,6 +41,7 @@ class ReadAhead:
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._runs: OrderedDict[int, _Run] = OrderedDict()
+        self._lately: deque[int] = deque(maxlen=_LATELY)
 
     def reading(self, obj: int, draft: Draft, offset: int, size: int) -> None:
         """A read is about to begin."""
@@ -52,15 +55,18 @@ class ReadAhead:
         if len(self._runs) > _RUNS_MAX:
             self._runs.popitem(last=False)
         run.last = max(run.last, last)
-        ahead = min(AHEAD_MAX, 2 * (run.last - run.first))
+        if first - run.passed >= 2 * _DISORDER:
+            self._nursery.start_soon(_quietly, draft.let_go, range(run.passed, first - _DISORDER))
+            run.passed = first - _DISORDER
+        self._lately.append(obj)
+        share = max(_AHEAD_MIN, AHEAD_MAX // len(set(self._lately)))
+        ahead = min(share, 2 * (run.last - run.first))
+        together = max(1, min(ahead, share // 2))  # several for each server, which is then woken less often
         while run.asked < min(run.last + ahead, (draft.base.size - 1) // BLOCK_BYTES):
-            indices = range(run.asked + 1, run.asked + 1 + min(max(ahead, 1), _TOGETHER))
-            behind = range(run.passed, max(run.passed, first - _DISORDER))
-            self._nursery.start_soon(_move_on, draft, behind, indices)
-            run.asked, run.passed = indices[-1], behind.stop
+            self._nursery.start_soon(_quietly, draft.prefetch, range(run.asked + 1, run.asked + 1 + together))
+            run.asked += together
 
 
-async def _move_on(draft: Draft, behind: range, indices: range) -> None:
+async def _quietly(work: Callable[[range], Awaitable[None]], indices: range) -> None:
     with contextlib.suppress(OSError, QunfsError):  # the read itself is going to fail
-        await draft.let_go(behind)
-        await draft.prefetch(indices)
+        await work(indices)

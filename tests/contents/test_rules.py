@@ -198,5 +198,44 @@ async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
             await trio.testing.wait_all_tasks_blocked()
         fetched.append(blocks.fetched - before)
     assert fetched[0] == count + 1  # and their node
-    assert count // 4 <= fetched[1] <= count - STREAM_FROM
+    assert count // 2 <= fetched[1] <= count - STREAM_FROM
     assert fetched[2] == 0
+
+
+async def test_a_write_in_place_stays_there_while_the_size_is_in_doubt(mount):
+    """By a descriptor from which fcntl(2) has taken O_APPEND."""
+    one, two = mount(), mount()
+    obj = await one.create()
+    await two.put(obj, b"....")
+    for size in (1, 4):
+        one.files.kernel_sizes.answered(obj, size)
+    await one.put(obj, b"x", 2, os.O_WRONLY | os.O_APPEND)
+    assert await two.get(obj) == b"..x."
+
+
+async def test_a_stream_that_is_changed_on_the_way_is_fetched_once(mount, blocks):
+    one, two, count = mount(), mount(), 100
+    obj = await one.create()
+    await one.put(obj, random.Random(3).randbytes(count * BLOCK_BYTES))
+    handle = await two.open(obj)
+    for at in range(0, count * BLOCK_BYTES, BLOCK_BYTES):
+        await two.io.fetch_and_read(handle, at, BLOCK_BYTES)
+        if at >= count // 2 * BLOCK_BYTES:
+            await two.write(handle, at, b"x")
+        await trio.testing.wait_all_tasks_blocked()
+    await two.io.release(handle)
+    assert blocks.fetched == count + 1
+
+
+async def test_streams_share_what_is_fetched_ahead(mount, blocks):
+    one, two, streams, count = mount(), mount(), 6, 60
+    handles = []
+    for number in range(streams):
+        obj = await one.create(b"%d" % number)
+        await one.put(obj, random.Random(number).randbytes(count * BLOCK_BYTES))
+        handles.append(await two.open(obj))
+    for at in range(0, count * BLOCK_BYTES, BLOCK_BYTES):
+        for handle in handles:
+            await two.io.fetch_and_read(handle, at, BLOCK_BYTES)
+            await trio.testing.wait_all_tasks_blocked()
+    assert blocks.fetched == streams * (count + 1)
