@@ -125,7 +125,9 @@ class Log:
             with contextlib.suppress(OSError):  # the ordinary read knows what that means
                 if whole := self._uncached.read(self._file(segment), at, length):
                     block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
-                    return block if name_of(block) == record.name else None
+                    if name_of(block) == record.name:
+                        return block
+                    os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)  # a good copy there hides it
         return self.read(record)
 
     def erase(self, records: Iterable[Record]) -> None:

@@ -74,10 +74,13 @@ async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp
 async def test_a_block_server_gives_way_and_its_replica_does_not(directory):
     loaded = cluster.load(directory)
     blocks, replica = block_pid(loaded, 0), processes.replica_pid(loaded, 0)
-    await until(lambda: os.getpriority(os.PRIO_PROCESS, blocks) > os.getpriority(os.PRIO_PROCESS, replica))
+    niceness = min(19, os.getpriority(os.PRIO_PROCESS, replica) + priority.NICENESS)
+    await until(lambda: os.getpriority(os.PRIO_PROCESS, blocks) == niceness)
     assert os.getsid(blocks) == blocks
     group = Path(f"/proc/{blocks}/autogroup")
-    await until(lambda: not group.exists() or group.read_text().endswith(f" nice {priority.NICENESS}\n"))
+    if os.access(group, os.W_OK):
+        await until(lambda: group.read_text().endswith(f" nice {priority.NICENESS}\n"))
+        assert (await trio.Path(f"/proc/{replica}/autogroup").read_text()).endswith(" nice 0\n")
 
 
 async def test_collection_is_for_keepers(directory):
