@@ -13,7 +13,7 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
 
 AHEAD_MAX: Final = 32
-"""Blocks, for all streams together: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
+"""Blocks, which streams share: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
 STREAM_FROM: Final = 32
 """Blocks in order after which the rest is taken for a stream."""
 _AHEAD_MIN: Final = 4
@@ -21,7 +21,7 @@ _DISORDER: Final = 8
 """By how many blocks the kernel's reads may overtake each other."""
 _RUNS_MAX: Final = 256
 _LATELY: Final = 64
-"""Reads by which streams are counted."""
+"""Reads in order, of files with more to fetch, by which streams are counted."""
 
 
 @dataclass(slots=True)
@@ -58,13 +58,17 @@ class ReadAhead:
         if first - run.passed >= 2 * _DISORDER:
             self._nursery.start_soon(_quietly, draft.let_go, range(run.passed, first - _DISORDER))
             run.passed = first - _DISORDER
-        self._lately.append(obj)
-        share = max(_AHEAD_MIN, AHEAD_MAX // len(set(self._lately)))
+        end = (draft.base.size - 1) // BLOCK_BYTES
+        if run.first < run.last and run.asked < end:
+            self._lately.append(obj)
+        share = max(_AHEAD_MIN, AHEAD_MAX // len({obj, *self._lately}))
         ahead = min(share, 2 * (run.last - run.first))
         together = max(1, min(ahead, share // 2))  # several for each server, which is then woken less often
-        while run.asked < min(run.last + ahead, (draft.base.size - 1) // BLOCK_BYTES):
+        while run.asked < min(run.last + ahead, end):
             self._nursery.start_soon(_quietly, draft.prefetch, range(run.asked + 1, run.asked + 1 + together))
             run.asked += together
+        while run.asked >= end and obj in self._lately:
+            self._lately.remove(obj)
 
 
 async def _quietly(work: Callable[[range], Awaitable[None]], indices: range) -> None:

@@ -16,7 +16,7 @@ _EARLIER_MAX: Final = 32
 class _Told:
     size: int
     earlier: tuple[int, ...] = ()
-    """While it is in doubt: the others that the kernel may have."""
+    """While it is in doubt: the others that the kernel may have, in order.  Of too many, the least."""
 
 
 class KernelSizes:
@@ -36,7 +36,8 @@ class KernelSizes:
     def may_end_at(self, obj: int, offset: int) -> bool:
         """Whether the size is in doubt, and the kernel may take this offset for the end."""
         told = self._told.get(obj)
-        return told is not None and offset in told.earlier
+        earlier = () if told is None else told.earlier
+        return offset in earlier or (len(earlier) == _EARLIER_MAX and offset > earlier[-1])
 
     def answered(self, obj: int, size: int) -> None:
         """Attributes go to the kernel."""
@@ -46,7 +47,7 @@ class KernelSizes:
             return
         self._told.move_to_end(obj)
         if told.size != size:
-            told.size, told.earlier = size, (told.size, *told.earlier)[:_EARLIER_MAX]
+            told.size, told.earlier = size, tuple(sorted({told.size, *told.earlier})[:_EARLIER_MAX])
 
     def written(self, obj: int, end: int) -> None:
         """The kernel raises the size by itself."""

@@ -175,14 +175,15 @@ async def test_cached_blocks_cost_no_message(mount, blocks):
     assert blocks.gets == 1
 
 
-async def test_an_append_finds_the_end_when_the_kernel_has_not_taken_the_last_answer(mount):
+@pytest.mark.parametrize(("end", "taken"), [(2, 1), (100, 0), (100, 50), (100, 99)])
+async def test_an_append_finds_the_end_when_the_kernel_has_not_taken_the_last_answer(mount, end, taken):
     one, two = mount(), mount()
     obj = await one.create()
-    await two.put(obj, b"12")
-    for size in (0, 1, 2):
+    await two.put(obj, b"." * end)
+    for size in range(end + 1):
         one.files.kernel_sizes.answered(obj, size)
-    await one.put(obj, b"3", 1, os.O_WRONLY | os.O_APPEND)
-    assert await two.get(obj) == b"123"
+    await one.put(obj, b"x", taken, os.O_WRONLY | os.O_APPEND)
+    assert await two.get(obj) == b"." * end + b"x"
 
 
 async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
@@ -239,3 +240,17 @@ async def test_streams_share_what_is_fetched_ahead(mount, blocks):
             await two.io.fetch_and_read(handle, at, BLOCK_BYTES)
             await trio.testing.wait_all_tasks_blocked()
     assert blocks.fetched == streams * (count + 1)
+
+
+async def test_files_that_are_read_in_turn_each_get_all_of_it(mount, blocks):
+    one, two, ahead = mount(), mount(), []
+    for number in range(5):
+        obj = await one.create(b"%d" % number)
+        await one.put(obj, random.Random(number).randbytes(24 * BLOCK_BYTES))
+        handle, before = await two.open(obj), blocks.fetched
+        for index in range(24):
+            await two.io.fetch_and_read(handle, index * BLOCK_BYTES, BLOCK_BYTES)
+            await trio.testing.wait_all_tasks_blocked()
+            if index == 6:
+                ahead.append(blocks.fetched - before)
+    assert ahead == [ahead[0]] * 5
