@@ -183,6 +183,16 @@ def test_a_full_block_that_is_damaged_is_not_served(tmp_path):
     assert [store.get(name), store.get(name)] == [None, None]
 
 
+def test_damage_on_the_disk_drops_the_pages_that_could_hide_it(tmp_path, monkeypatch):
+    store, advice = opened(tmp_path), []
+    name, _ = full_block(store)
+    monkeypatch.setattr(os, "preadv", lambda *_: HEADER_BYTES)
+    monkeypatch.setattr(fcntl, "fcntl", lambda *_: 0)
+    monkeypatch.setattr(os, "posix_fadvise", lambda _, *given: advice.append(given))
+    store.get(name)
+    assert advice == [(0, 0, os.POSIX_FADV_DONTNEED)]
+
+
 def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_path, monkeypatch):
     store, blocks, synced = opened(tmp_path), blocks_of(0, 1), []
     (name,) = fill(store, blocks)

@@ -171,3 +171,33 @@ async def test_a_size_that_was_forgotten_is_made_sure_of(nursery, autojump_clock
     world.closed = world.file.size = 1
     await world.open(1)
     assert (world.size, world.sizes.may_differ(OBJ, 1)) == (1, False)
+
+
+async def test_what_is_voided_during_a_turn_is_void_after_it(nursery, autojump_clock):
+    world = World(nursery)
+    world.closed = 1
+    await refused_once(world, 1)
+    await world.ask()
+    world.reopenings.void(OBJ)
+    assert world.is_valid
+    world.reopenings.arrived(OBJ, 1)
+    assert not world.is_valid
+
+
+async def test_a_size_that_changes_again_during_a_turn_stays_in_doubt(nursery, autojump_clock):
+    world = World(nursery)
+    world.closed = 1
+    await refused_once(world, 1)
+    world.file.size = 2
+    await world.ask()
+    world.reopenings.arrived(OBJ, 1)
+    assert world.sizes.may_differ(OBJ, 1)
+    assert world.sizes.may_differ(OBJ, 2)
+
+
+def test_a_write_raises_each_size_that_the_kernel_may_have():
+    sizes = KernelSizes()
+    for size in (1, 9):
+        sizes.answered(OBJ, size)
+    sizes.written(OBJ, 4)
+    assert [offset for offset in range(9) if sizes.may_end_at(OBJ, offset)] == [4]
