@@ -123,11 +123,11 @@ class Log:
         if self._durable and length > BLOCK_BYTES and self._uncached.is_new(record.place):
             segment, at = divmod(record.place, SEGMENT_BYTES)
             with contextlib.suppress(OSError):  # the ordinary read knows what that means
-                if whole := self._uncached.read(self._file(segment), at, length):
-                    block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
-                    if name_of(block) == record.name:
-                        return block
-                    os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)  # a good copy there hides it
+                whole = self._uncached.read(self._file(segment), at, length)
+                block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
+                if name_of(block) == record.name:
+                    return block
+                os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)  # a good copy there hides it
         return self.read(record)
 
     def erase(self, records: Iterable[Record]) -> None:

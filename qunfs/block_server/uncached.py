@@ -10,6 +10,8 @@ import os
 from collections import OrderedDict
 from typing import Final
 
+from qunfs.recent import remember
+
 _REMEMBERED: Final = 4096
 """Places: a gigabyte of full blocks."""
 
@@ -24,18 +26,13 @@ class Uncached:
     def is_new(self, place: int) -> bool:
         """Whether it has not been asked for lately.  What is asked for twice is worth caching."""
         is_new = place not in self._seen
-        self._seen[place] = None
-        self._seen.move_to_end(place)
-        if len(self._seen) > _REMEMBERED:
-            self._seen.popitem(last=False)
+        remember(self._seen, place, None, _REMEMBERED)
         return is_new
 
-    def read(self, file: int, at: int, length: int) -> memoryview | None:
-        """Good until the next call.  None leaves it to an ordinary read, which is all that some file systems have."""
+    def read(self, file: int, at: int, length: int) -> memoryview:
+        """Good until the next call.  Raises OSError, also where the file system has only ordinary reads."""
         try:
             fcntl.fcntl(file, fcntl.F_SETFL, os.O_DIRECT)
             return self._buffer[: os.preadv(file, [self._buffer[:length]], at)]
-        except OSError:
-            return None
         finally:
             fcntl.fcntl(file, fcntl.F_SETFL, 0)

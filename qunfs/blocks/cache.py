@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.recent import remember
 
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
@@ -133,9 +134,7 @@ class BlockCache:
         if name in self._passed or name not in self._recent:
             return
         self._room += max(len(self._recent.pop(name)), _CHARGED_MIN)
-        self._passed[name] = None
-        if len(self._passed) > self._passed_max:
-            self._passed.popitem(last=False)
+        remember(self._passed, name, None, self._passed_max)
 
     def close(self) -> None:
         if self._ring is not None:

@@ -11,6 +11,7 @@ import trio
 from qunfs.blocks.draft import Draft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
+from qunfs.recent import remember
 
 AHEAD_MAX: Final = 32
 """Blocks, which streams share: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""
@@ -48,12 +49,10 @@ class ReadAhead:
         if draft.base.size <= BLOCK_BYTES:
             return
         first, last = offset // BLOCK_BYTES, (offset + size - 1) // BLOCK_BYTES
-        run = self._runs.pop(obj, None)
+        run = self._runs.get(obj)
         if run is None or abs(first - run.last) > _DISORDER:
             run = _Run(first, last, first, first + STREAM_FROM)
-        self._runs[obj] = run
-        if len(self._runs) > _RUNS_MAX:
-            self._runs.popitem(last=False)
+        remember(self._runs, obj, run, _RUNS_MAX)
         run.last = max(run.last, last)
         if first - run.passed >= 2 * _DISORDER:
             self._nursery.start_soon(_quietly, draft.let_go, range(run.passed, first - _DISORDER))

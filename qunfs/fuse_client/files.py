@@ -29,8 +29,9 @@ from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser, mode_without_set_id
 from qunfs.protocol.model.operation import Credentials
+from qunfs.recent import remember
 
-T = TypeVar("T")
+T = TypeVar("T")  # a name of the release
 
 log = logging.getLogger(__name__)
 
@@ -315,7 +316,7 @@ class Files:
         """Contents, a listing or a link were read; relatime decides whether that shows."""
         now_ns = self.now_ns()
         if relatime_due(self.seen_here(attributes), now_ns):
-            remember(self._atimes, attributes.fileid, now_ns)
+            remember(self._atimes, attributes.fileid, now_ns, TIMES_MAX)
 
     # --- removal ----------------------------------------------------------------------------------------------------
 
@@ -375,14 +376,6 @@ class Files:
     def removed_elsewhere(self, file: OpenFile) -> None:
         """The service does not know an open file any more."""
         self.removed(file.object, file.known)
-
-
-def remember(values: OrderedDict[int, T], obj: int, value: T, values_max: int = TIMES_MAX) -> None:
-    """Keep a value, and forget the oldest if there are too many."""
-    values[obj] = value
-    values.move_to_end(obj)
-    if len(values) > values_max:
-        values.popitem(last=False)
 
 
 def may_read(attributes: fattr3, who: Credentials) -> bool:

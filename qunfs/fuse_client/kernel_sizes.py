@@ -8,6 +8,8 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
+from qunfs.recent import remember
+
 SIZES_MAX: Final = 16_384
 _EARLIER_MAX: Final = 32
 
@@ -58,6 +60,4 @@ class KernelSizes:
 
     def certain(self, obj: int, size: int) -> None:
         """The kernel has this size, or has asked for it in a truncation."""
-        self._told[obj] = _Told(size)
-        if len(self._told) > SIZES_MAX:
-            self._told.popitem(last=False)
+        remember(self._told, obj, _Told(size), SIZES_MAX)

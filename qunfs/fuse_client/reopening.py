@@ -16,8 +16,9 @@ from typing import Any, Final, ParamSpec, TypeVar
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.files import OpenFile, remember
+from qunfs.fuse_client.files import OpenFile
 from qunfs.fuse_client.kernel_sizes import KernelSizes
+from qunfs.recent import remember
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -13,13 +13,14 @@ from qunfs.blocks.vault import Vault
 from qunfs.driver.wall_clock import WALL
 from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import StatusError
-from qunfs.fuse_client.files import Files, Handle, OpenFile, remember
+from qunfs.fuse_client.files import Files, Handle, OpenFile
 from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.recent import remember
 
 ATTEMPTS: Final = 1024
 """Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
