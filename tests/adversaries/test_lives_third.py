@@ -158,30 +158,6 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     assert not client.completions or _read(stage, [0, 2, 3], A) == [(b"new",)]
 
 
-def test_a_server_that_cannot_tell_the_others_of_its_starts_does_not_go_on_for_ever() -> None:
-    """Server 3 is cut off from servers, and not from clients.  Nobody hears its marks, and it goes on accepting updates
-    all the same.  An hour later its disk is replaced by a copy from before that, which passes for all that it knew,
-    although much more is missing there than what it has accepted in the last ten seconds.
-    """
-    stage = Forgetting([A], b=0, t=1)
-    stage.do(METHOD, [A], range(3), range(4))
-    rows = deepcopy(stage.rows[3])
-
-    def an_hour_passes() -> None:
-        for _ in range(6):
-            stage.now += 600.0
-            stage.mark_time(3)
-            stage.go(0.5, without(3))
-
-    stage.do(METHOD, [A], range(3), range(4))
-    an_hour_passes()
-    client = _appends(stage, [0, 1, 3])
-    _carry(stage, client, [0, 1, 3])
-    an_hour_passes()
-    _starts_with(stage, 3, rows)
-    assert not client.completions or _read(stage, [0, 2, 3], A) == [(b"x1", b"x2", b"new")]
-
-
 # ---- lists of objects
 
 

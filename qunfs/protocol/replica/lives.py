@@ -5,8 +5,8 @@ what a server has forgotten together with what others show since they know that.
 
 Either all correct servers note a life or none does.  Else a liar could tell one of them of a new life, and clients, who
 believe in it when more tell of it than can lie, would not listen to that one any more.  So servers tell each other what
-they have *heard*, from the server itself or from more than can lie, and *note* what a repairable set has heard, as in
-Bracha's reliable broadcast.
+they have *heard*, from the server itself or from more than can lie, and *note* what a repairable set of the others has
+heard, as in Bracha's reliable broadcast.
 """
 
 import operator
@@ -18,7 +18,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, UNKNOWN, Life, count_of, is_of_now, life_after
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, UNKNOWN, Life, count_of, is_of_now
 from qunfs.protocol.store.interface import StoreView
 
 _LIFE: Final = struct.Struct(">QQ")
@@ -26,8 +26,6 @@ WANTS_REPLY: Final = 1
 """The number of a LivesReply whose receiver is to answer with the lives that it has heard of."""
 _YOUNGER: Final = b"lives are younger"
 _TELL_AGAIN_S: Final = 1.0
-_DOUBT_S: Final = 60.0
-"""A server changes its own life on the word of a single other, who may lie, at most once in this time."""
 
 
 class Lives:
@@ -53,9 +51,6 @@ class Lives:
         """By server when a life of its was last heard of that has not just begun: others have known it for long, or the
         clock was wrong.
         """
-        self.own = 0
-        """The latest life of this server of which another one has told."""
-        self._doubted = -_DOUBT_S
         self._wall_ns = 0
         self.outgoing: list[tuple[int, bytes]] = []
         authenticator.begin_lives(self.numbers())
@@ -145,8 +140,6 @@ class Lives:
             self._tell([teller], wants_reply=False)
         for server, number in enumerate(numbers):
             if number > self._heard[server].number:
-                if server == self._server:
-                    self._hear_of_own(number, now)
                 for latest in sorted({told[server] for told in self._told.values()}, reverse=True):
                     if latest <= self._heard[server].number:
                         break
@@ -168,16 +161,6 @@ class Lives:
             tellers[told[server]] = tellers.get(told[server], 0) | 1 << teller
         exceeds = self._quorums.exceeds_malevolent
         return [number for number, some in tellers.items() if is_of_now(number, self._wall_ns) or exceeds(some)]
-
-    def _hear_of_own(self, number: int, now: float) -> None:
-        """Another server tells of a later life of this one.
-
-        It may have heard of it before this one got back the disk that it had before, and all others forgotten it.
-        """
-        has_come = number <= self._wall_ns // 1000 + LIFE_STEP  # or it might be too late for others
-        if is_of_now(number, self._wall_ns) and has_come and now >= self._doubted + _DOUBT_S:
-            self._doubted, self.own = now, life_after(0, self._wall_ns)  # which is no earlier, and others hear of it
-            self.renewed.append(self._server)
 
     def forget(self, server: int) -> None:
         """Another process, perhaps somebody else's, has taken a server's place: what was told by it does not count."""
@@ -203,15 +186,16 @@ class Lives:
         return mask_of([self._server, *others] if self._heard[server].number >= number else others)
 
     def _settle(self, server: int) -> None:
-        """Note the latest life of a server that a repairable set has heard of.
+        """Note the latest life of a server that a repairable set of the others has heard of.
 
-        More of these are correct than can lie, so that all others hear of it and note it as well.
+        More of these are correct than can lie, so that all others hear of it and note it as well.  The server itself
+        does not count: it forgets that life if it gets back the disk that it had before.
         """
         heard = self._heard[server]
         for number in sorted({heard.number, *self._lives_told(server)}, reverse=True):
             if number <= self._known[server].number:
                 return
-            if self._quorums.contains_repairable(self._who_heard(server, number)):
+            if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
                 self.note(server, heard if heard.number == number else Life(number, 0))
                 return
 

@@ -3,7 +3,7 @@
 Whoever forgets what it has accepted is a liar.  So a replica serves nobody before a quorum, itself included, has said
 what it knows of this server.  One whose data is gone, or older than the others know, begins another life
 (:mod:`lives`), and then learns anew what it has lost (:mod:`learning`).  While it serves, it has the others note one
-more start from time to time, so that a copy of its data is known for one; if they do not, it stops serving.
+more start from time to time, so that a copy of its data is known for one.
 
 Nothing waits here: replies and ticks move it on.
 """
@@ -37,7 +37,7 @@ from qunfs.protocol.store.interface import StoreView
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
-"""Starts that the data knows of: few, as the next one waits until a quorum has noted the last."""
+"""Starts that the data knows of: few, as the next one waits until more have noted the last than can lie."""
 _AHEAD_MAX: Final = 1 << 5
 """How many more starts than the data knows of others may claim: liars must not use up the numbers."""
 _DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
@@ -82,8 +82,10 @@ class Beginning:
         self._now = 0.0
         self.is_unnoted = False
         """Whether a quorum has not noted the latest start yet."""
+        self._is_overdue = False
+        """Whether that was so already when the time was last marked, and has been ever since."""
         self._is_ahead = False
-        """Whether something was accepted since that."""
+        """Whether something was accepted since that start."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
         self._is_empty = learnt_to == WHOLE and self._life == UNKNOWN and not store.histories(0, 1)[0]
         self._hosts = 0
@@ -101,6 +103,10 @@ class Beginning:
     def lacking(self) -> Collection[int] | None:
         """The objects that this replica does not know; None before it has looked at all that there are."""
         return self.learning.lacking() if self.stage is Stage.LEARNING else None
+
+    def is_overdue(self) -> bool:
+        """Whether it serves although no quorum has noted its latest start in time: an older copy would pass."""
+        return self._is_overdue
 
     def want(self, obj: int) -> None:
         """Somebody asks for an object that is not known: learn it before others."""
@@ -158,7 +164,7 @@ class Beginning:
         may have said something.
         """
         if server == self._server:
-            number = max(self._lives.numbers()[server], self._lives.own)
+            number = self._lives.numbers()[server]
             if self.stage is not Stage.ASKING and number > self._life.number:
                 self._announce(number)
             return
@@ -276,6 +282,7 @@ class Beginning:
 
     def _see_noted(self) -> None:
         self.is_unnoted = not self._quorums.contains_quorum(self._noted() | 1 << self._server)
+        self._is_overdue = self._is_overdue and self.is_unnoted
 
     def _judge_noted(self) -> None:
         """Go on when a quorum has taken note of this server's life.
@@ -298,15 +305,14 @@ class Beginning:
     def mark_time(self, has_accepted: bool, now: float) -> None:
         """Have the others know, if anything was accepted since this was last called, that data from before is old.
 
-        A server that cannot tell them stops serving: nobody would notice if it lost what it accepts.
+        A server that cannot tell a quorum serves on: else a broken link would count as a fault of its own.
         """
         self._now = now
         if self.stage < Stage.LEARNING:
             return
         self._is_ahead = self._is_ahead or has_accepted
-        if self.is_unnoted:
-            self.stage = Stage.ANNOUNCING
-        elif self._is_ahead:
+        self._is_overdue = self.is_unnoted
+        if self._is_ahead and self._quorums.exceeds_malevolent(self._noted()):
             self._is_ahead = False
             self._start_in(self._life.number)
             self._have_noted()

@@ -298,6 +298,11 @@ class Replica:
             self._accepted_before = accepted
         return self._outgoing()
 
+    @property
+    def is_unnoted(self) -> bool:
+        """Whether a start has gone unnoted from one :meth:`mark_time` to the next, and still is."""
+        return self._life is not None and self._life.is_overdue()
+
     def unreachable(self, server: int, now: float) -> list[Send]:
         """Another server cannot be reached, or was lost: what it was asked goes to others."""
         self._sync.unreachable(server, now)
@@ -324,7 +329,8 @@ class Replica:
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
         told = {"suspects": suspects, "lives": self._lives.all()}
-        return {**self._describe(), **self.counters, **syncs, **beginning, **told}
+        unnoted = {"unnoted": True} if self.is_unnoted else {}
+        return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
 
     def _unsettled_for(self, origin: Origin) -> dict[str, Any]:
         """What this replica cannot learn before somebody uses it, for those who may list objects."""

@@ -3,9 +3,9 @@
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import lives
 from qunfs.protocol.replica.learning import Learning
-from qunfs.protocol.replica.life_numbers import is_of_now
+from qunfs.protocol.replica.life_numbers import Life, is_of_now
 from qunfs.protocol.replica.lives import Lives
-from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.startup import Beginning, Stage
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -17,6 +17,7 @@ LIVES = "docs/protocol.md, lives"
 RULES = "tests/protocol/test_rules_lives.py"
 SCHEDULES = "tests/adversaries/test_lives_schedules.py"
 MENDS = "tests/adversaries/test_lives_mends.py"
+STARTS = "tests/adversaries/test_starts.py"
 
 
 @mutant("who begins serves nobody yet", LIVES, f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows")
@@ -163,3 +164,62 @@ def a_quorum_must_have_heard() -> None:
         real(Altered(self, _quorums=quorums), server)
 
     wrap(Lives._settle, wait_for_a_quorum)
+
+
+@mutant(
+    "the owner of a life does not count among those who have heard",
+    LIVES,
+    "tests/adversaries/test_lives_third.py::"
+    "test_what_one_server_has_noted_is_noted_by_all_when_others_forget_that_they_have_heard_it",
+)
+def owners_count_as_hearers() -> None:
+    """One server notes a life that all others forget, and takes nobody's MACs any more."""
+
+    def with_the_owner(real, self, server):
+        counts = self._quorums.contains_repairable
+        owner = self._who_heard(server, self._heard[server].number) & 1 << server
+        real(
+            Altered(self, _quorums=Altered(self._quorums, contains_repairable=lambda some: counts(some | owner))),
+            server,
+        )
+
+    wrap(Lives._settle, with_the_owner)
+
+
+@mutant("one server's word is no life", LIVES, f"{STARTS}::test_one_liar_gives_no_server_a_new_life")
+def one_word_renews_a_server() -> None:
+    """A liar has all correct servers begin new lives."""
+
+    def believe(real, self, teller, wants_reply, numbers, now, wall_ns):
+        real(self, teller, wants_reply, numbers, now, wall_ns)
+        self.hear(self._server, Life(numbers[self._server], 0))
+
+    wrap(Lives.told, believe)
+
+
+@mutant("who is unnoted serves on", LIVES, f"{STARTS}::test_a_broken_link_and_a_server_that_is_down_stop_nobody")
+def unnoted_servers_stop() -> None:
+    """A broken link and a server that is down stop everything."""
+
+    def stop(real, self, has_accepted, now):
+        real(self, has_accepted, now)
+        if self.is_overdue():
+            self.stage = Stage.ANNOUNCING
+
+    wrap(Beginning.mark_time, stop)
+
+
+@mutant("b+1 note a start before the next", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
+def starts_wait_for_a_quorum() -> None:
+    """Every copy passes that is made while a link is broken and a server down."""
+    wrap(Beginning._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Beginning.mark_time)
+
+
+@mutant(
+    "b+1 note a start before the next",
+    LIVES,
+    f"{STARTS}::test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next",
+)
+def starts_wait_for_nobody() -> None:
+    """A disk that has counted more starts than the one in use passes for the later one."""
+    replace(Beginning._noted, lambda self: mask_of(self._others), inside=Beginning.mark_time)
