@@ -68,9 +68,42 @@ def case(alerts: str, pattern: str, faulty: str) -> dict[str, Any]:
     return {"interval": "1m", "input_series": series, "promql_expr_test": [firing("0m", ""), firing("31m", alerts)]}
 
 
-@pytest.mark.skipif(not (PROGRAMS / "promtool").exists(), reason="needs Prometheus: scripts/setup --for-tests")
+def evaluate(cases: list[dict[str, Any]], folder: Path) -> None:
+    if not (PROGRAMS / "promtool").exists():
+        pytest.skip("needs Prometheus: scripts/setup --for-tests")
+    (folder / "cases").write_text(json.dumps({"rule_files": [str(RULES)], "tests": cases}))
+    subprocess.run([PROGRAMS / "promtool", "test", "rules", folder / "cases"], check=True)
+
+
 def test_each_alert_fires_on_its_fault(tmp_path: Path) -> None:
     expected = {name for alerts, _, _ in FAULTS for name in alerts.split()}
     assert expected == set(re.findall(r"alert: Qunfs(\w+)", RULES.read_text()))
-    (tmp_path / "cases").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [case(*one) for one in FAULTS]}))
-    subprocess.run([PROGRAMS / "promtool", "test", "rules", tmp_path / "cases"], check=True)
+    evaluate([case(*one) for one in FAULTS], tmp_path)
+
+
+def test_each_alert_fires_on_a_fault_that_is_there_at_the_first_scrape(tmp_path: Path) -> None:
+    cases = []
+    for alerts, pattern, faulty in FAULTS:
+        one = case(alerts, pattern, faulty.split()[-1] if faulty else "")
+        for series in one["input_series"]:
+            if "_total" in series["series"] and not re.search(pattern, series["series"]):
+                series["values"] = "0x32"
+        cases.append(one | {"promql_expr_test": [firing("31m" if "Learning" in alerts else "20m", alerts)]})
+    evaluate(cases, tmp_path)
+
+
+def test_refusals_at_the_start_of_a_mount_are_told_once(tmp_path: Path) -> None:
+    def story(refused: str, started: str, alerts: str) -> dict[str, Any]:
+        values = {"qunfs_client_refused_updates_total": refused, "process_start_time_seconds": started}
+        series = [{"series": f'{name}{{job="j",instance="i"}}', "values": one} for name, one in values.items()]
+        asked = [firing("99m", ""), firing("110m", alerts), firing("135m", ""), firing("190m", "")]
+        return {"interval": "1m", "input_series": series, "promql_expr_test": asked}
+
+    cases = [
+        story("_x100 2x100", "_x100 7x100", "UpdatesRefused"),
+        story("_x100 2 stale", "_x100 7 stale", "UpdatesRefused"),  # unmounted at once
+        story("2x200", "7x100 8x100", "UpdatesRefused"),  # as many as the last mount had
+        story("2x100 stale _x3 2x100", "7x100 stale _x3 7x100", ""),  # only scrapes have failed
+        story("2x100 0x100", "7x100 8x100", ""),
+    ]
+    evaluate(cases, tmp_path)

@@ -104,7 +104,13 @@ groups:
           description: Run qunfs status on the machine of the mount, which says why.
 
       - alert: QunfsUpdatesRefused
-        expr: increase(qunfs_client_refused_updates_total[1h]) > 0
+        # A mount sends what the last one left before it is first scraped, and increase() does not see that.  So a
+        # counter above zero also counts when its series is new, or its process.
+        expr: >-
+          increase(qunfs_client_refused_updates_total[1h]) > 0
+          or (max_over_time(qunfs_client_refused_updates_total[30m]) > 0
+              unless last_over_time(qunfs_client_refused_updates_total[1h] offset 30m))
+          or (qunfs_client_refused_updates_total > 0 and on (job, instance) changes(process_start_time_seconds[30m]) > 0)
         for: 1m
         labels: {severity: critical}
         annotations:
