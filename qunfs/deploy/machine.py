@@ -1,16 +1,20 @@
 """Files for this machine's systemd and logrotate."""
 
+import contextlib
 import grp
+import os
 import pwd
+import re
 import sys
 from pathlib import Path
 from typing import Final
 
 from qunfs.cluster import Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
-from qunfs.processes import log_directory
+from qunfs.processes import followed, log_directory
 from qunfs.protocol.model.errors import LocalError
 
+FSTAB: Final = Path("/etc/fstab")
 _UPKEEP: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
@@ -18,10 +22,10 @@ def systemd(cluster: Cluster, client: str | None) -> Deployment:
     """Units for those whose keys are here.  Raises LocalError."""
     servers = [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
     name = cluster.client(client).name
-    values = _values(cluster, servers) | {"client": name}
+    values = _values(cluster, servers, name)
     files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
-        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", **values)
+        files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", mounts=_mounts(cluster), **values)
         steps.append("systemctl enable --now " + " ".join(f"qunfs-server@{server}" for server in servers))
     if client is not None or cluster.client_directory(name).is_dir():
         cluster.client_tls(name)
@@ -52,14 +56,35 @@ def _upkeep(values: dict[str, str]) -> dict[str, str]:
     return files
 
 
-def _values(cluster: Cluster, servers: list[int]) -> dict[str, str]:
-    directory = cluster.directory.resolve()
+def _mounts(cluster: Cluster) -> str:
+    """The units that systemd makes of the cluster's lines in fstab."""
+    units = []
+    with contextlib.suppress(FileNotFoundError):
+        for line in FSTAB.read_bytes().splitlines():
+            fields = [re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), one) for one in line.split()]
+            match fields:
+                case [source, where, b"qunfs" | b"fuse.qunfs", *_] if source.startswith(b"/"):
+                    if followed(Path(os.fsdecode(source))) == followed(cluster.directory):
+                        units.append(_mount_unit(followed(Path(os.fsdecode(where)))))
+    return " ".join(units)
+
+
+def _mount_unit(where: Path) -> str:
+    """As systemd-escape --path has it."""
+    escaped = re.sub(rb"^\.|[^\w:./]", lambda odd: b"\\x%02x" % odd[0][0], bytes(where).strip(b"/"))
+    return (escaped or b"/").replace(b"/", b"-").decode() + ".mount"
+
+
+def _values(cluster: Cluster, servers: list[int], client: str) -> dict[str, str]:
+    directory, contents = cluster.directory.resolve(), followed(cluster.contents_directory(client))
     kinds = (cluster.server_directory, cluster.data_directory, cluster.blocks_directory)
     disks = [kind(server).resolve() for server in servers for kind in kinds if kind(server).is_symlink()]
-    needed = (directory, *disks, Path(sys.executable), Path(__file__))
+    needed = (directory, contents, *disks, Path(sys.executable), Path(__file__))
     needs_tmp = any(path.is_relative_to(tmp) for path in needed for tmp in ("/tmp", "/var/tmp"))  # noqa: S108
     return {
         "directory": plain(directory),
+        "client": client,
+        "contents": plain(contents),
         "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
         "program": _program(),
         "local_servers": "".join(f" qunfs-server@{server}.service" for server in servers),

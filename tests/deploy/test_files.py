@@ -12,6 +12,7 @@ import yaml
 
 from qunfs import cluster, mounts, paths
 from qunfs.cli.deploy import Kind, deploy
+from qunfs.deploy import machine
 from qunfs.protocol.model.errors import LocalError
 
 LOGGER = """
@@ -44,6 +45,28 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[-1].read_text()
     assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
     tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
+
+
+def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
+    made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source, units = str(made).replace(" ", r"\040"), tmp_path / "units"
+    lines = [rf"{source}/ /mnt/a-b\040ü/ qunfs _netdev", f"#{source} /mnt/off qunfs", "/other /mnt/o fuse.qunfs user"]
+    (tmp_path / "fstab").write_text("\n".join(lines))
+    monkeypatch.setattr(machine, "FSTAB", tmp_path / "fstab")
+    (made / "clients/client-1/contents").symlink_to(tmp_path / "disk")
+    deploy(Kind.SYSTEMD, made, units)
+    names = []
+    for where in ("/mnt/a-b ü", made, tmp_path / "disk"):
+        names.append(tool("systemd-escape", "--path", "--suffix=mount", where).strip())
+        (units / names[-1]).write_text(f"[Mount]\nWhat=/dev/sdz\nWhere={where}\nOptions=_netdev\n")
+    assert f"\nBefore={names[0]}\n" in (units / "qunfs-server@.service").read_text()
+    assert f'RequiresMountsFor="{made}" "{tmp_path}/disk"\n' in (units / "qunfs-nfs.service").read_text()
+    services = "qunfs-server@0.service qunfs-nfs.service qunfs-gc.service qunfs-scrub.service"
+    wanted = f"multi-user.target remote-fs-pre.target {services} qunfs-gc.timer qunfs-scrub.timer {' '.join(names)}"
+    (units / "boot.target").write_text(f"[Unit]\nWants={wanted}\n")
+    monkeypatch.setenv("SYSTEMD_UNIT_PATH", f"{units}:")
+    assert not re.search("cycle|qunfs-", tool("systemd-analyze", "verify", "--man=no", "boot.target"))
 
 
 def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
