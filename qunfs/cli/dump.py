@@ -61,7 +61,7 @@ def dump(
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
                 from qunfs.dump.taking import Dump
 
-                return await Dump(core, core, loaded.quorums, on_progress, still).write(out)
+                return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
 
             written = run_as(loaded, name, wait, on_progress, work)
             if written is None:

@@ -26,8 +26,8 @@ def load(
     """Make a namespace again from a dump, in a new cluster that is up.
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
-    off can be run again.  File contents are not in a dump: mount with the old contents folder (mount --contents).
-    Replicated contents need the old cluster's key and blocks; see docs/dump.md.
+    off can be run again.  File contents are not in a dump: give the cluster the old contents folder, or for a trial
+    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see docs/dump.md.
 
     \b
     Example:
@@ -48,11 +48,11 @@ def load(
             of = ""
             if source.seekable():
                 start = source.tell()
-                of = f" of {verify(lines_of(source)).names}"
+                of = f" of {verify(lines_of(source), loaded.key_fingerprint).names}"
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, loaded.n, on_progress, of)
+                loading = Load(core, loaded.n, on_progress, of, loaded.key_fingerprint)
                 await loading.run(source)
                 return loading
 
@@ -71,4 +71,6 @@ def load(
             say(
                 f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"
             )
+        elif not end.names_key:
+            say("this dump does not say which contents key it needs: keep the old cluster until the next step is done")
         say(f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD")

@@ -8,7 +8,7 @@ from typing import Final
 
 from qunfs.fsck.namespace_database import Book, State
 from qunfs.nfs.types import fattr3
-from qunfs.objects.codes import COOKIE_MAX
+from qunfs.objects.codes import COOKIE_MAX, REPLICATED
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.invocation import Refusal
@@ -116,6 +116,11 @@ class Copy(Book):
         if self.reading:  # before, there is nothing to forget
             self._db.execute("DELETE FROM xattr WHERE id = ?", (obj,))
         self._db.execute("INSERT OR REPLACE INTO copied VALUES (?, ?, ?, NULL)", (obj, self.reading, row))
+
+    def has_roots(self) -> bool:
+        """Whether any file has replicated contents other than zeros."""
+        query = "SELECT 1 FROM copied c JOIN object o USING (id) WHERE o.store = ? AND length(c.target) LIMIT 1"
+        return bool(self.rows(query, REPLICATED))
 
     # ---- what is to be read again
 

@@ -35,6 +35,7 @@ _ID: Final = re.compile(r"[0-9a-f]{16}")
 _TIME: Final = re.compile(r"(-?)([0-9]{1,10})\.([0-9]{9})")
 _MODE: Final = re.compile(r"[0-7]{4}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+_FINGERPRINT: Final = re.compile(r"[0-9a-f]{32}")
 _ROOT: Final = re.compile(r"[0-9a-f]{66}")
 _REQUIRED: Final = object()
 
@@ -48,6 +49,8 @@ class Header(NamedTuple):
 
     dump: bytes
     made: str
+    key_fingerprint: bytes | None = None
+    """Of the key that its replicated contents need; None without any, and in dumps of earlier releases."""
 
 
 class Item(NamedTuple):
@@ -121,7 +124,8 @@ def _fields(line: Line) -> dict[str, Any]:
         first = {"directory": _id(line.obj), "parent": _id(line.parent), "next_cookie": line.next_cookie}
         return {**first, **_item(line.item)}
     if isinstance(line, Header):
-        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made}
+        key = {} if line.key_fingerprint is None else {"key_fingerprint": line.key_fingerprint.hex()}
+        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made, **key}
     return {"end": True, **line._asdict()}
 
 
@@ -250,7 +254,8 @@ def _bytes(value: object) -> bytes:
 def _parse_header(fields: _Fields) -> Header:
     if fields.take("format", str) != FORMAT:
         raise Broken("another format")
-    return Header(UUID(fields.take("dump", str)).bytes, fields.take("made", str))
+    key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
+    return Header(UUID(fields.take("dump", str)).bytes, fields.take("made", str), key)
 
 
 def _parse_end(fields: _Fields) -> End:

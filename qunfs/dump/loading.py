@@ -68,12 +68,15 @@ async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
             return
 
 
-def verify(lines: Iterable[bytes]) -> End:
-    """Go through a dump to its end, which says how much is in it.  Raises LocalError when it is not whole."""
+def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
+    """Go through a dump to its end, which says how much is in it.
+
+    Raises LocalError when it is not whole, or needs another contents key.
+    """
     digest, before = sha256(), b""
     for number, line in enumerate(lines):
         if number == 0:
-            _expect_header(line)
+            _require_key(_expect_header(line), key_fingerprint)
         digest.update(before)
         before = line
     if not before:
@@ -99,6 +102,15 @@ def _expect_header(line: bytes) -> Header:
     if not isinstance(header, Header):
         raise LocalError("this dump has no beginning: get all of it")
     return header
+
+
+def _require_key(header: Header, key_fingerprint: bytes | None) -> None:
+    """A cluster that has no key yet can still get the right one."""
+    if header.key_fingerprint and key_fingerprint and header.key_fingerprint != key_fingerprint:
+        raise LocalError(
+            "this cluster has another contents key than the dump's files, and could never read them: load into a new "
+            "one that got theirs (qunfs init NEW, qunfs contents enable NEW --key OLD/clients/NAME/contents.key)"
+        )
 
 
 @dataclass(slots=True)
@@ -131,11 +143,20 @@ class _Batch:
 
 
 class Load:
-    """One load; ``of`` tells people how many names there are."""
+    """One load; ``of`` tells people how many names there are, ``key_fingerprint`` is the cluster's."""
 
-    def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None], of: str = "") -> None:
+    def __init__(
+        self,
+        core: QueryUpdate,
+        n: int,
+        on_progress: Callable[[str], None],
+        of: str = "",
+        key_fingerprint: bytes | None = None,
+    ) -> None:
         self._core, self._n, self._on_progress = core, n, on_progress
-        self._of = of
+        self._of, self._key_fingerprint = of, key_fingerprint
+        self.names_key = False
+        """Whether the dump says which contents key it needs."""
         self._batches = [_Batch() for _ in range(n)]
         self._open: _Open | None = None
         self._begun = {ROOT}
@@ -203,6 +224,8 @@ class Load:
             raise Broken("there is no root directory")
 
     async def _begin(self, header: Header) -> None:
+        _require_key(header, self._key_fingerprint)
+        self.names_key = header.key_fingerprint is not None
         try:
             status, _ = await self._update("load.begin", [ROOT], pack(header.dump))
         except OperationRefused as error:

@@ -29,6 +29,8 @@ class Dump:
     quorums: QuorumSystem
     on_progress: Callable[[str], None]
     still_s: float = STILL_S
+    key_fingerprint: bytes | None = None
+    """Of the cluster's contents key."""
 
     async def write(self, file: BinaryIO) -> Written:
         """Write it to a file.  Raises OSError, and LocalError when there is no whole tree to be had."""
@@ -40,7 +42,8 @@ class Dump:
             if not moment:
                 await Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress).run()
             made = datetime.now(UTC).isoformat(timespec="seconds")
-            return await Writer(copy, file, self.on_progress, moment).write(Header(uuid4().bytes, made))
+            header = Header(uuid4().bytes, made, self.key_fingerprint if copy.has_roots() else None)
+            return await Writer(copy, file, self.on_progress, moment).write(header)
 
     async def _stands_still(self, reader: Reader) -> bool:
         until = trio.current_time() + self.still_s

@@ -54,7 +54,9 @@ def lines(draw: st.DrawFn) -> Line:
     way = draw(st.integers(0, 5))
     if way == 0:
         return Header(
-            draw(st.binary(min_size=16, max_size=16)), draw(st.text(st.characters(exclude_categories=["Cs"])))
+            draw(st.binary(min_size=16, max_size=16)),
+            draw(st.text(st.characters(exclude_categories=["Cs"]))),
+            draw(st.none() | st.binary(min_size=16, max_size=16)),
         )
     if way == 1:
         return End(*(draw(st.integers(0)) for _ in range(3)), draw(st.booleans()), "0123456789abcdef" * 4)

@@ -1,0 +1,52 @@
+"""A dump with replicated contents goes into no cluster that could never read them."""
+
+import io
+
+import pytest
+
+from qunfs.dump.loading import Load, verify
+from qunfs.dump.taking import Dump
+from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import threshold
+from tests.dump.conftest import OK, new_core, quiet, tree_of
+from tests.fsck.conftest import Bench, N
+from tests.nfs.conftest import ROOT_USER
+from tests.support.local_qu import START_NS
+
+RIGHT, WRONG = b"r" * 16, b"w" * 16
+
+
+async def dump(bench: Bench, key: bytes | None) -> bytes:
+    file = io.BytesIO()
+    await Dump(bench.checker(), bench.replicas, threshold(1), quiet, key_fingerprint=key).write(file)
+    return file.getvalue()
+
+
+async def replicate(bench: Bench) -> None:
+    file = await bench.make(ROOT, b"file")
+    assert (await bench.service.commit(ROOT_USER, file, sattr3(size=5), None, b"\0" + b"n" * 32, START_NS)).status is OK
+
+
+async def test_another_key_is_refused_at_the_first_line(bench: Bench) -> None:
+    await replicate(bench)
+    first, core = (await dump(bench, RIGHT)).splitlines(keepends=True)[0], new_core()
+    with pytest.raises(LocalError, match="another contents key"):
+        verify([first], WRONG)
+    with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="another contents key")):
+        await Load(core, N, quiet, key_fingerprint=WRONG).run(io.BytesIO(first))
+    assert tree_of(core) == tree_of(new_core())
+
+
+@pytest.mark.parametrize(("dumped", "loaded"), [(RIGHT, RIGHT), (RIGHT, None), (None, WRONG)])
+async def test_the_same_key_or_none_on_one_side_loads(bench: Bench, dumped: bytes | None, loaded: bytes | None) -> None:
+    await replicate(bench)
+    load = Load(new_core(), N, quiet, key_fingerprint=loaded)
+    await load.run(io.BytesIO(await dump(bench, dumped)))
+    assert (load.replicated, load.names_key) == (1, dumped is not None)
+
+
+async def test_a_dump_without_blocks_needs_no_key(bench: Bench) -> None:
+    await bench.service.symlink(ROOT_USER, ROOT, b"link", sattr3(), b"target")
+    assert b"key_fingerprint" not in await dump(bench, RIGHT)
