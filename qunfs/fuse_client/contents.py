@@ -3,6 +3,7 @@
 ::
 
     FOLDER/store           the UUID; also the lock that keeps a second mount out
+    FOLDER/cluster         whose it is: see belonging.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
 
@@ -26,6 +27,7 @@ import os
 import resource
 import stat
 import uuid
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -51,8 +53,11 @@ class FolderInUse(LocalError):
 class ContentStore:
     """The contents folder of one mount.  File system errors come out as OSError."""
 
-    def __init__(self, folder: Path) -> None:
-        """Open a folder, making it at first use.  LocalError when it cannot serve or another mount uses it."""
+    def __init__(self, folder: Path, admit: Callable[[], None] = lambda: None) -> None:
+        """Open a folder, making it at first use.  LocalError when it cannot serve or another mount uses it.
+
+        ``admit`` may refuse it: that is called with the lock held, before any file is changed.
+        """
         try:
             for name in ("data", "spare"):
                 (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -61,6 +66,7 @@ class ContentStore:
             raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}") from error
         try:
             self._take_lock(folder)
+            admit()
             self.identity: Final = self._read_identity(folder)
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")

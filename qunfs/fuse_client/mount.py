@@ -23,6 +23,7 @@ from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
 from qunfs.fuse_checks import DEVICE, require_fusermount
 from qunfs.fuse_client import interrupts
+from qunfs.fuse_client.belonging import open_folder
 from qunfs.fuse_client.contents import ContentStore, raise_descriptor_limit
 from qunfs.fuse_client.gathering import gathering
 from qunfs.fuse_client.operations import QunfsOperations
@@ -107,7 +108,7 @@ async def serve(
     try:
         await _check(mountpoint, contents)
         raise_descriptor_limit()
-        store = ContentStore(contents)
+        store = ContentStore(contents) if client is None else open_folder(client.cluster, contents)
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (

@@ -35,6 +35,7 @@ COMMANDS = [
         "fsck",
         "dump",
         "load",
+        "handover",
         "bundle",
         "deploy",
         "demo",

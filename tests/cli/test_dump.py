@@ -78,13 +78,15 @@ def tree(at: Path) -> dict[bytes, object]:
     return found
 
 
-def test_another_cluster_shows_the_same_tree_with_the_old_contents(six: Cluster, tmp_path: Path) -> None:
+def test_another_cluster_shows_the_same_tree_with_a_copy_of_the_contents_and_spares_the_first(
+    six: Cluster, tmp_path: Path
+) -> None:
     ended = qunfs("dump", six.directory, tmp_path / "names.dump")
     assert (ended.returncode, ended.stdout) == (0, "")
     assert "3 directories, " in ended.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["names.dump"]
     (tmp_path / "m").mkdir()
-    contents = f"--contents={six.contents_directory('client-1')}"
+    first = six.contents_directory("client-1")
     seen = []
     with running(tmp_path / "other", b=2) as other:
         done("load", tmp_path / "names.dump", other.directory)
@@ -92,10 +94,16 @@ def test_another_cluster_shows_the_same_tree_with_the_old_contents(six: Cluster,
         assert qunfs("load", tmp_path / "names.dump", other.directory).stderr.startswith(
             "qunfs: this cluster has files"
         )
-        for made in (six, other):
-            done("mount", made.directory, tmp_path / "m", contents)
+        ended = qunfs("mount", other.directory, tmp_path / "m", f"--contents={first}")
+        assert (ended.returncode, "belongs to another cluster" in ended.stderr) == (1, True)
+        subprocess.run(["cp", "-aL", first, other.client_directory("client-1")], check=True)
+        done("handover", other.contents_directory("client-1"), other.directory)
+        for made in (other, six):
+            done("mount", made.directory, tmp_path / "m")
             try:
                 seen.append(tree(tmp_path / "m"))
+                if made is other:
+                    (tmp_path / "m" / os.fsdecode(NAMES[2])).unlink()
             finally:
                 done("umount", tmp_path / "m")
     assert seen[0] == seen[1]

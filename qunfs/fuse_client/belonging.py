@@ -1,0 +1,79 @@
+"""``FOLDER/cluster``: the identity of the one cluster that may use a contents folder.
+
+A cluster that was loaded from a dump has the ids and stores of the first one.  With the same folder, either would
+delete and overwrite the bytes of the other's files.
+"""
+
+import contextlib
+import logging
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster import FILE_NAME, Cluster, keys, load
+from qunfs.fuse_client.contents import ContentStore
+from qunfs.paths import sync_directory
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
+
+NAME: Final = "cluster"
+
+
+def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
+    """A contents folder of this cluster, made at first use.  Raises LocalError, also when it is another cluster's."""
+    return ContentStore(folder, lambda: _admit(cluster, folder))
+
+
+def is_own(cluster: Cluster, folder: Path) -> bool:
+    """Whether a folder says that it is this cluster's.  Raises LocalError."""
+    return (folder / NAME).exists() and _objection(cluster, folder) is None
+
+
+def assign(cluster: Cluster, folder: Path) -> None:
+    """Make a folder, whose lock the caller holds, this cluster's.  Raises OSError."""
+    keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
+    sync_directory(folder)
+
+
+def _admit(cluster: Cluster, folder: Path) -> None:
+    if objection := _objection(cluster, folder):
+        command = shlex.join(["qunfs", "handover", str(folder), str(cluster.directory)])
+        raise LocalError(
+            f"contents folder {folder} {objection}: for a trial use a copy of it (docs/dump.md); "
+            f"if no other cluster needs it any more: {command}"
+        )
+    if not (folder / NAME).exists():
+        try:
+            assign(cluster, folder)
+        except OSError as error:  # the disk may be full, and it takes a mount to make room
+            log.warning("%s cannot be written (%s): the next start tries again", folder / NAME, error.strerror)
+
+
+def _objection(cluster: Cluster, folder: Path) -> str | None:
+    try:
+        text = (folder / NAME).read_bytes().strip()
+    except FileNotFoundError:
+        return _objection_to_unnamed(cluster, folder)
+    except OSError as error:
+        raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}") from error
+    if not re.fullmatch(rb"[0-9a-f]{32}", text):
+        return f"does not say whose it is, for its file {NAME!r} is damaged"
+    if text.decode() != cluster.identity.hex():
+        return f"belongs to another cluster (identity {text.decode()})"
+    return None
+
+
+def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
+    """A folder of an earlier release is judged by its place, or else by its age."""
+    store = (folder / "store").stat()  # written once, at the first use
+    if not store.st_size:
+        return None
+    match folder.resolve().parts:
+        case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
+            with contextlib.suppress(LocalError):
+                if load(Path(*above)).identity == cluster.identity:
+                    return None
+            return f"belongs to another cluster ({Path(*above)})"
+    return "is older than this cluster" if store.st_mtime_ns < cluster.genesis.time_ns else None
