@@ -1,11 +1,27 @@
 """Paths as users give them, names that are to last, and what root makes in another user's directory."""
 
 import contextlib
+import errno
 import os
+import stat
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
 
 from qunfs.protocol.model.errors import LocalError
+
+SMALL_BYTES_MAX: Final = 1 << 20
+"""Of keys and of notes that processes leave: a thousand times what they have."""
+
+
+def read_small(path: Path, bytes_max: int = SMALL_BYTES_MAX) -> bytes:
+    """A whole file.  Raises OSError, also for a larger one, and for a pipe or a device, which may never end."""
+    with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+        status = os.fstat(file.fileno())
+        if not stat.S_ISREG(status.st_mode):
+            raise OSError(errno.EINVAL, "Not a regular file", str(path))
+        if status.st_size > bytes_max:
+            raise OSError(errno.EINVAL, f"Larger than {bytes_max >> 20} MiB", str(path))
+        return file.read()
 
 
 def absolute(path: Path) -> Path:

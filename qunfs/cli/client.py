@@ -1,18 +1,20 @@
 """``qunfs client``: clients that come, go and get other keys."""
 
+import json
 import re
 import shlex
 from enum import StrEnum
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
-from qunfs.cli.output import say
+from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, require_newest, take_over, tell_others
+from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
+    from qunfs.cluster import Client, Cluster
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
@@ -37,9 +39,9 @@ class Squash(StrEnum):
 
 @app.callback()
 def top() -> None:
-    """Add clients, remove them, give them other keys.
+    """List clients, add and remove them, give them other keys.
 
-    Each command makes the next version of cluster.toml, and the replicas that run on this machine take it over at once.
+    Each change makes the next version of cluster.toml, and the replicas that run on this machine take it over at once.
 
     \b
     Example:
@@ -48,6 +50,56 @@ def top() -> None:
 
     Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage.
     """
+
+
+@app.command("list")
+def list_clients(
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="Directory of the cluster; may be left out in it.", show_default=False)
+    ] = Path(),
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of a table.")] = False,
+) -> None:
+    """List the clients and what they may do.
+
+    It reads this machine's cluster.toml and asks no replica.  "qunfs status" tells whether there is a newer one.
+
+    \b
+    Example:
+      qunfs client list c
+      qunfs client list c --json
+
+    Exit codes: 0 listed, 1 the file is unusable, older or a fork (one line says why), 2 wrong usage.
+    """
+    from rich.table import Table
+
+    from qunfs import cluster
+    from qunfs.cluster import taken
+    from qunfs.cluster.model import ID_MAX
+
+    loaded = taken.checked(cluster.load(directory))
+    rows = [_row(loaded, client) for client in loaded.clients]
+    if as_json:
+        print(json.dumps({"file_version": loaded.version, "clients": rows}, indent=2))
+        return
+    table = Table(box=None, pad_edge=False)
+    for heading in ("client", "index", "rights", "squash", "uids", "gids", "quota", "keys here"):
+        table.add_column(heading, overflow="fold")
+    for row in rows:
+        ranges = ["all" if row[ids] == (0, ID_MAX) else "-".join(map(str, row[ids])) for ids in ("uids", "gids")]
+        limit = "none" if row["quota_bytes"] is None else f"{row['quota_bytes']:,}"
+        here = "yes" if row["keys_here"] else "no"
+        table.add_row(row["name"], str(row["index"]), row["rights"], row["squash"], *ranges, limit, here)
+    print(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version}")
+    console().print(table)
+
+
+def _row(loaded: "Cluster", client: "Client") -> dict[str, Any]:
+    try:
+        has_keys = bool(loaded.client_tls(client.name))
+    except (LocalError, OSError):
+        has_keys = False
+    fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
+    return {**{field: getattr(client, field) for field in fields}, "keys_here": has_keys}
 
 
 @app.command()
@@ -75,6 +127,7 @@ def add(
     directory, name = directory_and(first, second)
     allowed = {"rights": rights.value, "squash": squash.value}
     ranges = {field: _range(f"--{field}", text) for field, text in (("uids", uids), ("gids", gids)) if text is not None}
+    require_newest(directory)
     loaded = changing.add_client(directory, name, **allowed, **ranges)
     _spread(loaded, f"client {name} is added")
     where = shlex.quote(str(directory))
@@ -98,6 +151,7 @@ def remove(first: First, second: Second = None) -> None:
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
+    require_newest(directory)
     loaded = changing.remove_client(directory, name)
     _spread(loaded, f"client {name} is removed")
     for record in mounts.records(loaded):
@@ -123,6 +177,7 @@ def rotate(first: First, second: Second = None) -> None:
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
+    require_newest(directory)
     loaded = changing.rotate_client(directory, name)
     await_clients(loaded)  # or the replicas would refuse all of them before they know
     _spread(loaded, f"client {name} has other keys", RECONNECT_SECONDS)
@@ -150,6 +205,7 @@ def quota(
 
     directory, name = directory_and(first, second)
     limit = None if size == "none" else _bytes(size)
+    require_newest(directory)
     loaded = changing.set_quota(directory, name, limit)
     _spread(loaded, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
 

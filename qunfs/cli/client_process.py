@@ -15,7 +15,7 @@ from qunfs.cli.mount_versions import FileVersions
 from qunfs.cli.output import in_words, ways_out
 from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cli.throttle import QUIET_SECONDS, Throttle
-from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster import FILE_NAME, Cluster, taken
 from qunfs.exception_groups import main_error
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -149,6 +149,7 @@ async def await_quorum(
     core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
 ) -> None:
     """One operation straight to the replicas: without a quorum nothing is mounted that would hang."""
+    taken.take(core.cluster)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_report_waiting, core, announce)
         nursery.start_soon(_give_up, core, seconds)

@@ -32,9 +32,10 @@ def enable(
     """
     from qunfs import mounts
     from qunfs.block_server.supervisor import require_running
-    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cli.members import require_newest, take_over, tell_others
     from qunfs.cluster import changing
 
+    require_newest(directory)
     loaded = changing.enable_contents(directory, key)
     where = shlex.quote(str(directory))
     tell_of_contents(loaded)

@@ -14,6 +14,7 @@ from qunfs.cli.output import Status, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.cli.older import Answers
     from qunfs.cluster import Cluster
     from qunfs.mounts import MountRecord
 
@@ -100,6 +101,41 @@ def _mounts(loaded: "Cluster") -> "list[MountRecord]":
     return [record for record in mounts.records(loaded) if record.client in names]
 
 
+def require_newest(directory: Path) -> None:
+    """Raises LocalError when replicas go by a file that this machine has missed: a change here would be a fork.
+
+    Those that cannot be asked refuse the fork when they get it.
+    """
+    from qunfs import cluster, processes
+    from qunfs.cli.asking import ask
+    from qunfs.cluster import taken
+
+    loaded = taken.checked(cluster.load(directory))
+    if all(processes.replica_pid(loaded, server) is not None for server in range(loaded.n)):
+        return  # what they have taken is known here
+    try:
+        answers = ask(loaded, None)
+    except LocalError:  # no client's keys are here
+        return
+    _require_newest(loaded, answers)
+
+
+def _require_newest(loaded: "Cluster", answers: "Answers") -> None:
+    from qunfs.cli.older import forked, newest
+    from qunfs.protocol.model.quorum import mask_of
+
+    latest, forks = newest(loaded, answers), forked(loaded, answers)
+    if latest > loaded.version:
+        what = f"is version {loaded.version}, and replicas go by version {latest}"
+    elif loaded.quorums.exceeds_malevolent(mask_of(forks)):
+        what = f"was not made from the file of {_replicas(forks)}"
+    else:
+        return
+    raise LocalError(
+        f"nothing changed: {loaded.directory / 'cluster.toml'} {what}; bring their file here, and make the change again"
+    )
+
+
 def require_others(loaded: "Cluster", server: int) -> None:
     """Raises LocalError when operations would wait while a server is out of reach, as far as that is known here."""
     from qunfs import processes
@@ -111,6 +147,7 @@ def require_others(loaded: "Cluster", server: int) -> None:
     answers = ask(loaded, None)
     if any(cut_off(loaded, answers)):  # or somebody is just about to end
         answers = ask(loaded, None)
+    _require_newest(loaded, answers)
     if not any(answers) and all(processes.replica_pid(loaded, one) is None for one in range(loaded.n)):
         return  # the cluster is stopped
     others = mask_of([one for one in range(loaded.n) if one != server])

@@ -44,15 +44,35 @@ def newest(loaded: "Cluster", answers: Answers) -> int:
     return found
 
 
+def forked(loaded: "Cluster", answers: Answers) -> list[int]:
+    """The replicas that go by another file than the one which has their version in this machine's history."""
+    from qunfs.cluster.history import link_of
+
+    known = {*loaded.history, link_of(loaded)}
+    versions = {version for version, _ in known}
+    return [
+        server
+        for server, answer in enumerate(answers)
+        if answer is not None
+        and (version := version_of(answer)) in versions
+        and isinstance(told := answer.get("file_hash"), str)
+        and (version, told) not in known
+    ]
+
+
 def older(loaded: "Cluster", answers: Answers, records: "Sequence[MountRecord]") -> list[Older]:
     """All of them."""
     latest = newest(loaded, answers)
     found = []
     if loaded.version < latest:
         found.append(Older("this machine", loaded.version, f"{loaded.directory} has version {loaded.version}"))
+    forks = forked(loaded, answers)
     for server, answer in enumerate(answers):
         version = version_of(answer)
-        if version is not None and version < latest:
+        if server in forks:
+            text = f"replica {server} goes by another version {version} than this machine's: a fork"
+            found.append(Older(f"replica {server}", version, text))
+        elif version is not None and version < latest:
             found.append(Older(f"replica {server}", version, f"replica {server} goes by version {version}"))
     names = {client.name for client in loaded.clients}
     for record in records:

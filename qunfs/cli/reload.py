@@ -1,14 +1,30 @@
 """``qunfs reload``: have replicas take over a changed cluster.toml."""
 
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
 from qunfs.cli.options import ClusterDirectory
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
 
 
-def reload(directory: ClusterDirectory) -> None:
+def reload(
+    directory: ClusterDirectory,
+    force: Annotated[
+        bool, typer.Option("--force", help="Keep a file that is older or a fork: it becomes the newest version.")
+    ] = False,
+) -> None:
     """Have this machine's replicas take over cluster.toml.
 
     They do one after the other, go on with what they are at, and keep the connections of all whose keys are as before.
     Clients that were removed or have other keys are refused from then on.  A replica that cannot take the file over,
     as when it is older than what it has, goes on as before.  Mounts notice by themselves that the file has changed.
+
+    A file that was not made from the one that this machine has taken is a fork, and is refused with what differs.
 
     \b
     Example:
@@ -18,8 +34,25 @@ def reload(directory: ClusterDirectory) -> None:
     """
     from qunfs import cluster
     from qunfs.cli.members import take_over
-    from qunfs.protocol.model.errors import LocalError
+    from qunfs.cluster import changing, history, taken
 
     loaded = cluster.load(directory)
-    if not take_over(loaded):
+    before = list(taken.others(loaded).values())
+    is_overruled = force and not _is_in_line(loaded)
+    loaded = changing.overrule(directory) if is_overruled else taken.take(loaded)
+    for version, differs in dict.fromkeys((old.version, history.differences(old, loaded)) for old in before):
+        if differs:
+            say(f"against version {version}, this file {differs}")
+    if is_overruled:
+        say(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version} now: bring it to all other machines")
+    if not take_over(loaded) and not is_overruled:
         raise LocalError(f"{loaded.directory}: no replica runs on this machine; those that start read the file anyway")
+
+
+def _is_in_line(loaded: "Cluster") -> bool:
+    from qunfs.cluster import taken
+
+    try:
+        return bool(taken.checked(loaded))
+    except LocalError:
+        return False

@@ -8,6 +8,7 @@ from qunfs import cluster
 from qunfs.block_server import process, supervisor
 from qunfs.cli.output import log_to_standard_error
 from qunfs.cli.task_dump import dump_on_signal
+from qunfs.cluster import taken
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -20,7 +21,7 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     log_to_standard_error()
     line = socket.socket(fileno=0) if asked else None
     try:
-        return process.run(cluster.load(directory), int(server), durability == "sync", line=line)
+        return process.run(taken.take(cluster.load(directory)), int(server), durability == "sync", line=line)
     except LocalError as error:
         return f"block server {server} stops: {error}"
 

@@ -100,6 +100,7 @@ def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
     from qunfs import cluster, processes, whereabouts
     from qunfs.cli.listening import loopback_warnings
+    from qunfs.cluster import taken
 
     loaded = cluster.load(request.directory)
     loaded.data_directory(request.server)  # refuses a number that the cluster does not have
@@ -107,6 +108,7 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import service
 
         throttle = log_to_standard_error()
+        loaded = taken.take(loaded, request.server)
         whereabouts.hold(loaded.run_directory)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
@@ -114,6 +116,11 @@ def be_replica(request: ServeRequest) -> int:
             threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
         metrics = _metrics(loaded, request)
         blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
+
+        def on_reload(new: "Cluster") -> None:
+            taken.remember(new, request.server)
+            blocks.follow(new)
+
         try:
             blocks.follow(loaded)
             return service.run(
@@ -121,7 +128,7 @@ def be_replica(request: ServeRequest) -> int:
                 request.server,
                 durability=request.durability,
                 accept_loss=request.accept_loss,
-                on_reload=blocks.follow,
+                on_reload=on_reload,
                 on_service=metrics.follow if metrics else None,
             )
         finally:

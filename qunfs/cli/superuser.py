@@ -58,6 +58,7 @@ def run_as(
 
     import trio
 
+    from qunfs.cluster import taken
     from qunfs.driver.client import open_client
     from qunfs.fsck.census import PATIENCE_S
     from qunfs.fsck.walk import SUPERUSER
@@ -107,6 +108,7 @@ def run_as(
             nursery.cancel_scope.cancel()
         return result
 
+    taken.checked(loaded)
     return trio.run(run)
 
 

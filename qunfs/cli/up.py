@@ -45,9 +45,10 @@ def up(
     """
     from qunfs import cluster, processes
     from qunfs.cli.listening import listen_on, loopback_warnings
+    from qunfs.cluster import taken
 
     listen_on(listen)
-    loaded = cluster.load(directory)
+    loaded = taken.checked(cluster.load(directory))
     running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
     here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
     if not here:

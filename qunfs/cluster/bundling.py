@@ -7,7 +7,9 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from qunfs.cluster import taken
 from qunfs.cluster.contents import any_key
+from qunfs.cluster.file import read
 from qunfs.cluster.keys import PRIVATE
 from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster, keys_directory
 from qunfs.protocol.model.errors import LocalError
@@ -16,8 +18,10 @@ from qunfs.protocol.model.errors import LocalError
 def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> bytes:
     """A tar archive, to be unpacked in the cluster's directory on the machine where these servers and clients run.
 
-    Raises LocalError when their keys are not here, or are not those that cluster.toml names.
+    Raises LocalError when their keys are not here, or are not those that cluster.toml names, and for an older
+    file or a fork.
     """
+    cluster = taken.checked(cluster)
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for server in servers:
@@ -31,7 +35,7 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> 
             if cluster.replicates_contents:
                 _add(archive, f"clients/{name}/{CONTENTS_KEY}", 0o600, f"{any_key(cluster).hex()}\n".encode())
         # last: whoever notices that it has changed finds the keys that it names
-        _add(archive, FILE_NAME, 0o644, (cluster.directory / FILE_NAME).read_bytes())
+        _add(archive, FILE_NAME, 0o644, read(cluster.directory / FILE_NAME))
     return packed.getvalue()
 
 

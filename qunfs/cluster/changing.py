@@ -15,9 +15,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from qunfs.cluster import keys
+from qunfs.cluster import keys, taken
 from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
-from qunfs.cluster.file import load, text_of
+from qunfs.cluster.file import VERSION_MAX, load, read, text_of
+from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
 from qunfs.cluster.making import check_address, check_name, common_name
 from qunfs.cluster.model import (
@@ -33,6 +34,7 @@ from qunfs.cluster.model import (
     read_key,
 )
 from qunfs.cluster.saved_text import decoded
+from qunfs.cluster.successor import require_same_ground
 from qunfs.net.tls import Peer
 from qunfs.paths import give_to_owner, sync_directory
 from qunfs.protocol.model.errors import LocalError
@@ -43,7 +45,8 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
     key = None if key_file is None else read_key(key_file)
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
-            return _commit(with_contents(cluster, key))
+            new = with_contents(cluster, key)
+            return _commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
         if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
             raise LocalError(f"{cluster.directory} has another key already; make a cluster with local contents first")
         return cluster
@@ -126,6 +129,19 @@ def rotate_server(directory: Path | str, server: int, address: tuple[str, int] |
             return _commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
 
 
+def overrule(directory: Path | str) -> Cluster:
+    """The cluster by the file, as a version that also follows all that this machine has taken, fork or not.
+
+    The newest of those is kept as ``cluster.toml.overruled``.
+    """
+    with _locked(directory) as cluster:
+        for old in list(taken.others(cluster).values())[:1]:
+            require_same_ground(cluster, old)
+            path = cluster.directory / FILE_NAME
+            keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)
+        return _commit(cluster)
+
+
 def set_data_aside(cluster: Cluster, server: int) -> Path | None:
     """Move what a server that has been replaced had stored out of the way of the one that begins anew; where it is."""
     data = cluster.data_directory(server)
@@ -141,6 +157,13 @@ def set_data_aside(cluster: Cluster, server: int) -> Path | None:
 
 @contextlib.contextmanager
 def _changing(directory: Path | str) -> Iterator[Cluster]:
+    """Like :func:`_locked`; but no change is built on an older file or a fork."""
+    with _locked(directory) as cluster:
+        yield taken.checked(cluster)
+
+
+@contextlib.contextmanager
+def _locked(directory: Path | str) -> Iterator[Cluster]:
     """The cluster in a directory, which nobody else changes within the block; errors of the disk are LocalErrors."""
     cluster = load(directory)
     try:
@@ -198,9 +221,12 @@ def _settle(own: Path) -> None:
 def _commit(cluster: Cluster, **changes: Any) -> Cluster:
     """Replace cluster.toml in one step, and keep the old one beside it."""
     path = cluster.directory / FILE_NAME
-    changed = replace(cluster, version=cluster.version + 1, **changes)
+    changed = next_version(replace(cluster, **changes), cluster, *taken.others(cluster).values())
+    if changed.version > VERSION_MAX:
+        raise LocalError(f"{path}: no version can follow {VERSION_MAX}; increment it by one when you edit the file")
     mode = path.stat().st_mode & 0o777
-    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(path.read_bytes()), mode)
+    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(read(path)), mode)
     keys.replace(path, text_of(changed), mode)
     sync_directory(cluster.directory)
+    taken.remember(changed)
     return load(cluster.directory)

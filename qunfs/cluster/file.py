@@ -1,9 +1,11 @@
 """cluster.toml: the text of a cluster, and reading it with complaints that say what to do."""
 
 import contextlib
+import errno
 import os
 import re
 import ssl
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, cast
 
@@ -23,7 +25,7 @@ from qunfs.cluster.model import (
 from qunfs.cluster.saved_text import parsed
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, Table
-from qunfs.paths import absolute
+from qunfs.paths import absolute, read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -37,6 +39,8 @@ CONTENTS: Final = ("local", "replicated")
 BYTES_MAX: Final = 2**63 - 1
 VERSION_MAX: Final = 2**53
 """Of the content, which grows with each change; no program that reads JSON rounds this."""
+FILE_BYTES_MAX: Final = 16 << 20
+"""The most clients take 4 MiB, and each change some 45 bytes."""
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 NAME_RULE: Final = "1 to 64 letters, digits, '.', '_' or '-', a letter or digit first"
@@ -48,20 +52,45 @@ def stamp_of(status: os.stat_result) -> Stamp:
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
 
 
+def has_changed(cluster: Cluster) -> bool:
+    """Whether cluster.toml is not the file any more that the cluster was read from; one that is gone is no other."""
+    try:
+        return cluster.stamp is not None and stamp_of((cluster.directory / FILE_NAME).stat()) != cluster.stamp
+    except OSError:
+        return False
+
+
 def load(directory: Path | str) -> Cluster:
     """The cluster in a directory.  Raises LocalError naming file, field and remedy when something is wrong."""
-    directory = absolute(Path(directory))
-    path = directory / FILE_NAME
+    path = absolute(Path(directory)) / FILE_NAME
+    with _reading(path):
+        stamp = stamp_of(path.stat())  # first: a file that is replaced in between is then read again
+    return parse(path, read(path), stamp)
+
+
+def read(path: Path) -> bytes:
+    """A cluster.toml as it was saved.  Raises LocalError."""
+    with _reading(path):
+        return read_small(path, FILE_BYTES_MAX)
+
+
+@contextlib.contextmanager
+def _reading(path: Path) -> Iterator[None]:
     try:
-        with path.open("rb") as file:
-            stamp = stamp_of(os.fstat(file.fileno()))
-            fields = parsed(file.read())
-    except PermissionError as error:
-        raise LocalError(
-            f"{path}: {error.strerror}; run this as its owner, or ask for a bundle (qunfs bundle)"
-        ) from error
+        yield
     except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}; name a cluster directory or make one with: qunfs init") from error
+        remedy = "restore the file"
+        if isinstance(error, PermissionError):
+            remedy = "run this as its owner, or ask for a bundle (qunfs bundle)"
+        elif isinstance(error, FileNotFoundError | NotADirectoryError) or error.errno == errno.ENAMETOOLONG:
+            remedy = "name a cluster directory or make one with: qunfs init"
+        raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
+
+
+def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
+    """The cluster in what was read from a file.  Raises LocalError like :func:`load`."""
+    try:
+        fields = parsed(saved)
     except (ValueError, RecursionError) as error:
         raise LocalError(f"{path}: not TOML ({error}); {REMEDY}") from error
     try:
@@ -72,7 +101,7 @@ def load(directory: Path | str) -> Cluster:
         raise
 
 
-def _cluster_of(top: Table, stamp: Stamp) -> Cluster:
+def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     replicated = _is_replicated(top)
     _refuse_misplaced(top)
     servers = _load_servers(top, replicated)
@@ -95,6 +124,7 @@ def _cluster_of(top: Table, stamp: Stamp) -> Cluster:
         stamp=stamp,
         key_fingerprint=top.hexadecimal("key_fingerprint", 16) if replicated else None,
         reserve_bytes=top.integer("reserve_bytes", 0, BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
+        history=top.links("history") if top.has("history") else (),
     )
     try:
         _ = cluster.peers
@@ -122,7 +152,7 @@ def _tables_below(top: Table) -> list[Table]:
 def _refuse_misplaced(top: Table) -> None:
     """A line of the top that TOML takes for part of a table would have no effect."""
     for table in _tables_below(top):
-        for name in ("local_sockets", "version", "contents", "reserve_bytes"):
+        for name in ("local_sockets", "version", "contents", "reserve_bytes", "history"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
 
@@ -175,6 +205,7 @@ def text_of(cluster: Cluster) -> str:
         *_quorum_lines(cluster.quorums),
         *([] if cluster.local_sockets else ["local_sockets = false"]),
         *_contents_lines(cluster),
+        *_history_lines(cluster),
         "",
         "# The root directory before the first operation.",
         "[genesis]",
@@ -211,6 +242,17 @@ def _contents_lines(cluster: Cluster) -> list[str]:
         f'key_fingerprint = "{cluster.key_fingerprint.hex()}"',
         "# What block servers leave free on their disks.",
         f"reserve_bytes = {cluster.reserve_bytes}",
+    ]
+
+
+def _history_lines(cluster: Cluster) -> list[str]:
+    if not cluster.history:
+        return []
+    return [
+        "# The versions that led here, by hash.  After an edit, increment the version and leave these alone.",
+        "history = [",
+        *(f'    "{version} {digest}",' for version, digest in cluster.history),
+        "]",
     ]
 
 

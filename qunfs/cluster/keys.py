@@ -40,9 +40,9 @@ def write_new(path: Path, text: str, mode: int = 0o600) -> None:
         os.fsync(file.fileno())
 
 
-def replace(path: Path, text: str, mode: int = 0o600) -> None:
-    """A file in place of another one, in one step."""
-    draft = path.with_name(f"{path.name}.draft")
+def replace(path: Path, text: str, mode: int = 0o600, writer: str = "") -> None:
+    """A file in place of another one, in one step.  ``writer`` tells apart those who may do so at the same time."""
+    draft = path.with_name(f"{path.name}.draft{writer}")
     draft.unlink(missing_ok=True)
     try:
         write_new(draft, text, mode)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
+from qunfs.paths import read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -41,6 +42,8 @@ Rights = Literal["rw", "ro"]
 Squash = Literal["none", "root", "all"]
 Stamp = tuple[int, int, int, int]
 """Of a file, as it was when it was read."""
+Link = tuple[int, str]
+"""A version of the file, and its hash in hexadecimal digits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +108,8 @@ class Cluster:
     key_fingerprint: bytes | None = None
     """Of the key of replicated contents; None with local contents."""
     reserve_bytes: int = RESERVE_BYTES
+    history: tuple[Link, ...] = ()
+    """The versions that this one was made from, in order; itself too, unless it was made by hand."""
 
     @property
     def replicates_contents(self) -> bool:
@@ -273,7 +278,7 @@ def keys_directory(own: Path, pinned_der: bytes) -> Path:
 def _holds(directory: Path, pinned_der: bytes) -> bool:
     """Whether a directory has the private files that belong to a certificate, which is always written last."""
     try:
-        return ssl.PEM_cert_to_DER_cert((directory / "cert.pem").read_text("ascii")) == pinned_der
+        return ssl.PEM_cert_to_DER_cert(read_small(directory / "cert.pem").decode("ascii")) == pinned_der
     except (OSError, ValueError):
         return False
 
@@ -328,7 +333,7 @@ def _read_private(path: Path) -> str:
     try:
         if path.stat().st_mode & 0o077:
             raise LocalError(f"{path}: open to other users; run: chmod 600 {path}")
-        return path.read_text("ascii")
+        return read_small(path).decode("ascii")
     except PermissionError as error:
         remedy = "run this as the owner of the files, or have them given to this user (chown -R)"
         raise LocalError(f"{path}: {error.strerror}; {remedy}") from error

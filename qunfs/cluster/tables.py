@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, cast
 
-from qunfs.cluster.model import CLIENTS_MAX, ID_MAX
+from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
-        *("contents", "key_fingerprint", "reserve_bytes", "genesis", "server", "client"),
+        *("contents", "key_fingerprint", "reserve_bytes", "history", "genesis", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate"),
@@ -30,6 +30,7 @@ REMEDY: Final = "correct it or restore the file"
 LEVELS_MAX: Final = 3
 _FAULTS_MAX: Final = 64
 _PEM: Final = re.compile(r"[\x20-\x7e\t\n]{1,16384}")
+_LINK: Final = re.compile(r"\s*([0-9]{1,16})\s+([0-9a-fA-F]{32})\s*")
 
 
 def _usual(key: str) -> str:
@@ -38,6 +39,8 @@ def _usual(key: str) -> str:
 
 def _is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
+    if key == "history":
+        return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
     if key == "contents":
         return str(value).strip().lower() != "replicated"
     return key == "version" and not str(value).strip(" -").isdecimal()
@@ -165,6 +168,13 @@ class Table:
             case [int(low), int(high)] if 0 <= low <= high <= ID_MAX:
                 return low, high
         raise self.error(field, f"[lowest, highest] with 0 <= lowest <= highest <= {ID_MAX}")
+
+    def links(self, field: str) -> tuple[Link, ...]:
+        value = self._fields.get(field)
+        found = [_LINK.fullmatch(str(entry)) for entry in value] if isinstance(value, list) else [None]
+        if not all(found):
+            raise self.error(field, 'a list of "VERSION HASH", as the commands have written it')
+        return tuple(sorted({(int(link[1]), link[2].lower()) for link in found if link}))
 
     def has(self, field: str) -> bool:
         return field in self._fields

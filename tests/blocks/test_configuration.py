@@ -40,6 +40,7 @@ def test_enabling_that_was_cut_short_keeps_its_key(made, tmp_path):
     assert not list(local.directory.rglob("contents.key"))
     changing.enable_contents(local.directory, made.client_directory("ann") / "contents.key")
     (local.directory / "cluster.toml.old").replace(local.directory / "cluster.toml")
+    (local.directory / "cluster.toml.taken").unlink()
     enabled = changing.enable_contents(local.directory)
     assert enabled.contents_key() == made.contents_key()
     assert changing.enable_contents(local.directory) == enabled

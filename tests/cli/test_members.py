@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import tarfile
 import threading
 import time
@@ -17,7 +18,7 @@ import trio
 
 from qunfs import mounts, processes, reloading
 from qunfs.bench.counter_client import increment_of
-from qunfs.cluster import Cluster, changing, load
+from qunfs.cluster import Cluster, changing, create, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from tests.cli.test_end_to_end import done, qunfs, running, status
@@ -121,10 +122,13 @@ def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) ->
         log = processes.server_log(six, 0)
         eventually(lambda log=log, why=why: why in processes.tail_of(log))
         assert "server 0 goes on by version 2" in processes.tail_of(log)
-    path.write_text(newest.replace("version = 2", "version = 1"))
     refused = qunfs("reload", six.directory)
     assert refused.returncode == 1
     assert "server 5 goes on by version 2: " in refused.stderr
+    path.write_text(newest.replace("version = 2", "version = 1"))
+    refused = qunfs("reload", six.directory)
+    assert refused.returncode == 1
+    assert "version 1 is older than version 2" in refused.stderr
     told = status(six)
     assert told["file_version"] == 2
     assert told["older"] == [{"who": "this machine", "version": 1}]
@@ -294,3 +298,24 @@ def test_status_says_why_replicas_do_not_answer_a_client_that_was_removed(six: C
     told = done("status", other, "--client", "client-3")
     assert told.count("its cluster.toml does not name the keys of this machine") == six.n
     assert "start what does not run" not in told
+
+
+def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_missed_it(tmp_path: Path) -> None:
+    ours = create(tmp_path / "ours", b=0, clients=["ann", "lost"], contents="replicated").directory
+    missed = shutil.copytree(ours, tmp_path / "missed", ignore=shutil.ignore_patterns("servers"))
+    try:
+        done("up", ours, "--durability", "async")
+        done("client", "remove", ours, "lost")
+        assert "is version 1, and replicas go by version 2" in qunfs("client", "add", missed, "new").stderr
+        changing.add_client(missed, "new")  # as while no replica answers
+        shutil.copy(missed / "cluster.toml", ours)
+        for words in (("reload", ours), ("fsck", ours), ("nfs", ours, "--listen", "127.0.0.1:0")):
+            assert "it lets in client lost" in qunfs(*words).stderr
+    finally:
+        done("down", ours)
+    (ours / "cluster.toml.taken").unlink()
+    for words in (("up", ours), ("serve", ours, "--server", "0")):
+        refused = qunfs(*words)
+        assert (refused.returncode, "it lets in client lost" in refused.stderr) == (1, True)
+    blocks = [sys.executable, "-m", "qunfs.cli.serve_blocks", ours, "0", "async", str(os.getpid())]
+    assert b"it lets in client lost" in subprocess.run(blocks, capture_output=True, timeout=60).stderr

@@ -1,0 +1,90 @@
+"""How versions of cluster.toml are chained, and what differs between two.
+
+A file lists the hashes of all versions that it was made from, so that a machine may skip some.  A command lists the
+version that it writes as well: whoever edits that file and increments its version has named the predecessor thereby.
+
+A hash is of who takes part and what they may do, not of the text.  It guards against mistakes, and is no signature.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from qunfs.cluster.model import Client, Cluster, Link
+
+_DIFFERENCES_MAX: Final = 8
+"""That one line names."""
+
+
+def link_of(cluster: Cluster) -> Link:
+    """What later versions name this one by.  Files hold these hashes, so what goes into them must never change."""
+    servers = [[server.certificate_der.hex(), server.mac_public.hex()] for server in cluster.servers]
+    clients = [
+        [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
+        for one in sorted(cluster.clients, key=lambda client: client.index)
+    ]
+    text = json.dumps([cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients])
+    return cluster.version, hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
+
+
+def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
+    """A cluster as a version that follows all of these."""
+    links = sorted({link for one in predecessors for link in (*one.history, link_of(one))})
+    new = replace(members, version=links[-1][0] + 1)
+    return replace(new, history=(*links, link_of(new)))
+
+
+def is_altered(cluster: Cluster) -> bool:
+    """Whether a file is not what its own history says of its version: edited without a new one, or half copied."""
+    return (
+        bool(cluster.history) and cluster.history[-1][0] >= cluster.version and link_of(cluster) != cluster.history[-1]
+    )
+
+
+def follows(new: Cluster, old: Cluster) -> bool:
+    """Whether a file is the old one or was made from it, as far as the two can tell."""
+    link = link_of(old)
+    if new.version < old.version:
+        return False
+    if new.version == old.version:  # the first release knew no versions: its files are edited and stay version 1
+        return link_of(new) == link or old.version == 1
+    # A version that was made by hand, or before files had a history, is named nowhere once it is edited by hand again.
+    # Such a successor is believed if the histories agree up to there.
+    return link in new.history or tuple(one for one in new.history if one[0] <= old.version) == old.history
+
+
+def differences(old: Cluster, new: Cluster) -> str:
+    """What the new file does to members that the old one does not; empty for nothing."""
+    found = list(_differences(old, new))
+    more = len(found) - _DIFFERENCES_MAX
+    return ", ".join(found[:_DIFFERENCES_MAX]) + (f", and {more} more" if more > 0 else "")
+
+
+def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
+    before, now = ({client.name: client for client in one.clients} for one in (old, new))
+    yield from (f"lets in client {name}" for name in now if name not in before)
+    yield from (f"lacks client {name}" for name in before if name not in now)
+    for name, client in now.items():
+        yield from _of_client(before.get(name, client), client)
+    for one, other in zip(old.servers, new.servers, strict=False):
+        if (one.certificate_der, one.mac_public) != (other.certificate_der, other.mac_public):
+            yield f"has other keys for server {one.index}"
+    if old.n != new.n:
+        yield f"has {new.n} servers instead of {old.n}"
+    if old.key_fingerprint != new.key_fingerprint:
+        yield "has replicated contents under a new key" if new.replicates_contents else "has no replicated contents"
+
+
+def _of_client(old: Client, new: Client) -> Iterator[str]:
+    if old.certificate_der != new.certificate_der:
+        yield f"has other keys for client {new.name}"
+    for field in ("index", "rights", "squash", "uids", "gids", "quota_bytes"):
+        was, now = getattr(old, field), getattr(new, field)
+        if was != now:
+            yield f"gives client {new.name} {field} {_shown(now)} instead of {_shown(was)}"
+
+
+def _shown(value: Any) -> str:
+    return "-".join(map(str, value)) if isinstance(value, tuple) else str(value).lower()

@@ -1,0 +1,112 @@
+"""The cluster.toml that this machine has taken last, which every later one must follow.
+
+It is kept beside the file, so that a swap is noticed also while nothing runs.  A replica keeps its own copy too: in a
+container, its directory is all that lasts.
+"""
+
+import logging
+import os
+import shlex
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster import keys
+from qunfs.cluster.file import has_changed, load, parse, read, text_of
+from qunfs.cluster.history import differences, follows, is_altered, link_of
+from qunfs.cluster.model import FILE_NAME, Cluster
+from qunfs.paths import sync_directory
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
+
+TAKEN: Final = f"{FILE_NAME}.taken"
+
+
+def take(cluster: Cluster, server: int | None = None) -> Cluster:
+    """For a process that is about to go by a cluster: :func:`checked`, and remembered."""
+    cluster = checked(cluster)
+    remember(cluster, server)
+    return cluster
+
+
+def checked(cluster: Cluster) -> Cluster:
+    """The cluster, or the one that has replaced it meanwhile.  Raises LocalError for an older file or a fork."""
+    while True:
+        try:
+            for path, old in others(cluster).items():
+                require_follows(cluster, old, path)
+            if is_altered(cluster):
+                raise LocalError(
+                    f"{cluster.directory / FILE_NAME}: is not the version {cluster.version} that its history names. If "
+                    f"you have edited it, write version = {cluster.history[-1][0] + 1}; else copy it here again"
+                )
+        except LocalError:
+            if not has_changed(cluster):
+                raise
+            cluster = load(cluster.directory)
+        else:
+            return cluster
+
+
+def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> None:
+    """Raises LocalError that says what differs and what to do.  ``kept``: where a copy of the old one is."""
+    if follows(new, old):
+        return
+    if new.version < old.version:
+        what = f"version {new.version} is older than version {old.version}"
+    elif new.version == old.version:
+        what = f"is another version {new.version} than the one"
+    else:
+        what = f"version {new.version} was not made from the version {old.version}"
+    differs = differences(old, new)
+    is_edited = new.version == old.version and new.history == old.history
+    raise LocalError(
+        f"{new.directory / FILE_NAME}: {what} that this machine has taken{differs and f': it {differs}'}. "
+        + ("If you have edited it, increment its version. Else put" if is_edited else "Put")
+        + f" the newest file back{f' (a copy is {kept})' if kept else ''} and make your change there; "
+        f"or keep this one with: qunfs reload {shlex.quote(str(new.directory))} --force"
+    )
+
+
+def others(cluster: Cluster) -> dict[Path, Cluster]:
+    """What this machine and its servers have taken, where that is not this very cluster; the newest first."""
+    seen, found = {text_of(cluster).encode()}, {}
+    for path in (_path(cluster, server) for server in (None, *range(cluster.n))):
+        if not os.access(path, os.R_OK, effective_ids=True):  # none yet, or that of another user's server
+            continue
+        try:
+            saved = read(path)
+            if saved not in seen:
+                seen.add(saved)
+                found[path] = parse(path, saved)
+        except LocalError as error:
+            raise LocalError(f"{error}; or remove it, if you know that {FILE_NAME} is the newest") from error
+    ours = [(path, old) for path, old in found.items() if old.identity == cluster.identity]
+    return dict(sorted(ours, key=lambda entry: -entry[1].version))
+
+
+def remember(cluster: Cluster, server: int | None = None) -> None:
+    """Keep a copy for the machine, or for a server and its machine.  A disk that refuses stops nobody."""
+    text = text_of(cluster)
+    for path in dict.fromkeys((_path(cluster, server), _path(cluster, None))):
+        try:
+            if not (os.path.exists(path) and _is_as_new(path, cluster, text)):
+                mode = (cluster.directory / FILE_NAME).stat().st_mode & 0o666
+                keys.replace(path, text, mode, writer=os.urandom(4).hex())
+                sync_directory(path.parent)
+        except (OSError, LocalError) as error:
+            if path == _path(cluster, server):
+                log.warning("%s is not kept, so a swapped %s may go unnoticed: %s", path, FILE_NAME, error)
+
+
+def _is_as_new(path: Path, cluster: Cluster, text: str) -> bool:
+    """Whether a copy is of this cluster, or of a later one that another process has taken meanwhile."""
+    saved = read(path)
+    if saved == text.encode():
+        return True
+    kept = parse(path, saved)
+    return kept.version > cluster.version and link_of(cluster) in kept.history
+
+
+def _path(cluster: Cluster, server: int | None) -> Path:
+    return (cluster.directory if server is None else cluster.server_directory(server)) / TAKEN
