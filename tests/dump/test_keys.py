@@ -1,9 +1,13 @@
 """A dump with replicated contents goes into no cluster that could never read them."""
 
 import io
+from pathlib import Path
 
 import pytest
+import typer
 
+from qunfs import cluster
+from qunfs.cli.load import load as load_command
 from qunfs.dump.loading import Load, verify
 from qunfs.dump.taking import Dump
 from qunfs.nfs.types import sattr3
@@ -16,6 +20,7 @@ from tests.nfs.conftest import ROOT_USER
 from tests.support.local_qu import START_NS
 
 RIGHT, WRONG = b"r" * 16, b"w" * 16
+STORED = Path(__file__).with_name("dump-8a0763b.jsonl")
 
 
 async def dump(bench: Bench, key: bytes | None) -> bytes:
@@ -45,6 +50,17 @@ async def test_the_same_key_or_none_on_one_side_loads(bench: Bench, dumped: byte
     load = Load(new_core(), N, quiet, key_fingerprint=loaded)
     await load.run(io.BytesIO(await dump(bench, dumped)))
     assert (load.replicated, load.names_key) == (1, dumped is not None)
+
+
+async def test_a_stored_dump_with_a_key_loads() -> None:
+    end = await Load(new_core(), N, quiet, key_fingerprint=RIGHT).run(io.BytesIO(STORED.read_bytes()))
+    assert end.files == 1
+
+
+def test_the_command_refuses_before_it_asks_any_replica(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(typer.Exit):
+        load_command(str(STORED), cluster.create(tmp_path, b=0, clients=1, contents="replicated").directory, wait=1)
+    assert "another contents key" in capfd.readouterr().err
 
 
 async def test_a_dump_without_blocks_needs_no_key(bench: Bench) -> None:

@@ -64,6 +64,7 @@ def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: House, t
     written(house)
     house.do(User.write, b"zeros", bytes(9))
     house.text("dump", tmp_path / "dump")
+    assert house.cluster.key_fingerprint.hex() in (tmp_path / "dump").read_text()
     with temporary_replicas(0, "async") as system:
         where = system.cluster.directory
         assert "--key" in qunfs("load", tmp_path / "dump", where)
