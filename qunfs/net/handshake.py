@@ -19,7 +19,7 @@ from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
 
-_GREETING: Final = b"qunfs 5"
+_GREETING: Final = b"qunfs 6"
 """The first frame of the accepting side; the number is the version of everything that follows."""
 
 _LOCAL_GREETING: Final = _GREETING + b" on this machine"
