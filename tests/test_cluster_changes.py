@@ -116,6 +116,13 @@ def test_a_server_gets_other_keys_and_an_address(copy: Cluster) -> None:
         changing.rotate_server(copy.directory, 6)
 
 
+def test_a_replacement_is_noted_and_outlasts_new_keys(copy: Cluster) -> None:
+    first = changing.rotate_server(copy.directory, 3, anew=True).servers[3].replacement
+    assert len(first) == 8
+    assert changing.rotate_server(copy.directory, 3).servers[3].replacement == first
+    assert changing.rotate_server(copy.directory, 3, anew=True).servers[3].replacement != first
+
+
 CHANGES: dict[str, Callable[[Path], Cluster]] = {
     "add": lambda directory: changing.add_client(directory, "carol"),
     "remove": lambda directory: changing.remove_client(directory, "alice"),

@@ -112,8 +112,10 @@ def rotate_client(directory: Path | str, name: str) -> Cluster:
             return _commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
-def rotate_server(directory: Path | str, server: int, address: tuple[str, int] | None = None) -> Cluster:
-    """A cluster in which a server has other keys, and another address if one is given."""
+def rotate_server(
+    directory: Path | str, server: int, address: tuple[str, int] | None = None, anew: bool = False
+) -> Cluster:
+    """A cluster in which a server has other keys, and another address if one is given.  ``anew``: it is replaced."""
     with _changing(directory) as cluster:
         own = cluster.server_directory(server)
         old = cluster.servers[server]
@@ -124,7 +126,8 @@ def rotate_server(directory: Path | str, server: int, address: tuple[str, int] |
         with _new_keys(cluster, own, old.certificate_der) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("server", server)))
             block_port = old.block_port if (host, port) == (old.host, old.port) else 0
-            new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port)
+            replacement = os.urandom(8) if anew else old.replacement
+            new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port, replacement)
             servers = tuple(new if other is old else other for other in cluster.servers)
             return _commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
 

@@ -167,6 +167,7 @@ def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
             certificate_der=table.certificate("certificate"),
             mac_public=table.hexadecimal("mac_public", 32),
             block_port=table.integer("block_port", 1, 65535) if replicated else 0,
+            replacement=table.hexadecimal("replacement", 8) if table.has("replacement") else b"",
         )
         if any((server.host, server.port) in other.addresses for other in servers):
             raise table.error("port", f"free: another server already has {server.host}:{server.port}")
@@ -217,6 +218,7 @@ def text_of(cluster: Cluster) -> str:
     for server in cluster.servers:
         lines += ["", "[[server]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
         lines += [f"block_port = {server.block_port}"] if server.block_port else []
+        lines += [f'replacement = "{server.replacement.hex()}"'] if server.replacement else []
         lines += [f'mac_public = "{server.mac_public.hex()}"', _toml_certificate(server.certificate_der)]
     lines += [
         "",

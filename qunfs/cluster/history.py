@@ -20,7 +20,7 @@ _DIFFERENCES_MAX: Final = 8
 
 def link_of(cluster: Cluster) -> Link:
     """What later versions name this one by.  Files hold these hashes, so what goes into them must never change."""
-    servers = [[server.certificate_der.hex(), server.mac_public.hex()] for server in cluster.servers]
+    servers = [[one.certificate_der.hex(), (one.mac_public + one.replacement).hex()] for one in cluster.servers]
     clients = [
         [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
         for one in sorted(cluster.clients, key=lambda client: client.index)
@@ -69,7 +69,9 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
     for name, client in now.items():
         yield from _of_client(before.get(name, client), client)
     for one, other in zip(old.servers, new.servers, strict=False):
-        if (one.certificate_der, one.mac_public) != (other.certificate_der, other.mac_public):
+        if one.replacement != other.replacement:
+            yield f"has another server {one.index}"
+        elif (one.certificate_der, one.mac_public) != (other.certificate_der, other.mac_public):
             yield f"has other keys for server {one.index}"
     if old.n != new.n:
         yield f"has {new.n} servers instead of {old.n}"

@@ -57,6 +57,8 @@ class Server:
     mac_public: bytes
     block_port: int = 0
     """Where its block server listens; 0 with local contents."""
+    replacement: bytes = b""
+    """Random, and new with each replacement: data from before it is not this server's."""
 
     @property
     def addresses(self) -> list[tuple[str, int]]:

@@ -22,7 +22,7 @@ KEYS: Final = {
         *("contents", "key_fingerprint", "reserve_bytes", "history", "genesis", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
-    "server": ("index", "host", "port", "block_port", "mac_public", "certificate"),
+    "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
     "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
 }
 """Of each kind of table."""
@@ -41,6 +41,8 @@ def _is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
+    if key == "replacement":
+        return not re.fullmatch(r"[0-9a-fA-F]{16}", str(value).strip())
     if key == "contents":
         return str(value).strip().lower() != "replicated"
     return key == "version" and not str(value).strip(" -").isdecimal()
