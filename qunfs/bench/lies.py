@@ -61,7 +61,7 @@ def _wrong_result(result: QueryResult) -> QueryResult:
 def wrong_data(reply: Reply) -> Reply:
     """Wrong bytes wherever another replica wants to know a value."""
     if isinstance(reply, VouchReply):
-        return reply._replace(answer=wrong(reply.answer))
+        return reply._replace(record=wrong(reply.record))
     if isinstance(reply, SyncReply) and reply.known:
         return spoilt_rows(reply, reply.more)
     return reply

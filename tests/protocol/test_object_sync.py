@@ -168,12 +168,11 @@ def test_hosts_that_lack_a_record_keep_nobody_from_vouching(sync: Synchroniser) 
     finished = None
     while asked := _asked(sync):
         for server, number, _ in asked:
-            holds = server in (3, 4)
-            reply = VouchReply(RECORD.wire, b"answer") if holds else VouchReply(b"")
+            holds = server in (3, 4, 5)
+            reply = VouchReply(RECORD.wire) if holds else VouchReply(b"")
             finished = sync.on_reply(server, number, reply, 0.0) or finished
     assert finished is not None
     assert finished.success
-    assert finished.job.answer == b"answer"
 
 
 def test_one_host_cannot_vouch(sync: Synchroniser) -> None:
@@ -181,15 +180,15 @@ def test_one_host_cannot_vouch(sync: Synchroniser) -> None:
     finished = None
     while asked := _asked(sync):
         for server, number, _ in asked:
-            reply = VouchReply(RECORD.wire, b"answer") if server == 5 else VouchReply(b"")
+            reply = VouchReply(RECORD.wire) if server == 5 else VouchReply(b"")
             finished = sync.on_reply(server, number, reply, 0.0) or finished
     assert finished is not None
     assert not finished.success
 
 
-def test_vouchers_must_agree_on_record_and_answer(sync: Synchroniser) -> None:
+def test_vouchers_must_hold_the_very_record(sync: Synchroniser) -> None:
     other = method(TARGET, (OBJ,), (TARGET,))
-    replies = {1: VouchReply(RECORD.wire, b"a"), 2: VouchReply(RECORD.wire, b"b"), 3: VouchReply(other.wire, b"a")}
+    replies = {1: VouchReply(RECORD.wire), 2: VouchReply(RECORD.wire), 3: VouchReply(other.wire)}
     sync.want_vouched(RECORD, 0b1110, 0.0)
     finished = None
     while asked := _asked(sync):
@@ -202,14 +201,13 @@ def test_vouchers_must_agree_on_record_and_answer(sync: Synchroniser) -> None:
 def test_replies_count_only_from_whom_they_were_asked(sync: Synchroniser) -> None:
     """And others that guess the number do not keep the right one's reply from counting."""
     sync.want_vouched(RECORD, 0b1110, 0.0)
-    (one, number, _), (other, its_number, _) = _asked(sync)
+    asked, vouches = _asked(sync), VouchReply(RECORD.wire)
     for claimed in (4, 5):
-        assert sync.on_reply(claimed, number, VouchReply(RECORD.wire, b"lie"), 0.0) is None
-        assert sync.on_reply(claimed, its_number, VouchReply(RECORD.wire, b"lie"), 0.0) is None
-    assert sync.on_reply(one, number, VouchReply(RECORD.wire, b"answer"), 0.0) is None
-    finished = sync.on_reply(other, its_number, VouchReply(RECORD.wire, b"answer"), 0.0)
+        assert [sync.on_reply(claimed, number, vouches, 0.0) for _, number, _ in asked] == [None] * 3
+    first, second, finished = [sync.on_reply(server, number, vouches, 0.0) for server, number, _ in asked]
+    assert (first, second) == (None, None)
     assert finished is not None
-    assert finished.job.answer == b"answer"
+    assert finished.success
 
 
 # ---- states too large to be held in memory

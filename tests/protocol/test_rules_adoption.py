@@ -8,7 +8,7 @@ import pytest
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, Candidate, Kind, LogicalTimestamp, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Adopt, Status, Sync, SyncReply, Vouch, VouchReply, rows_digest
-from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate
 from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, Rows, Synchroniser, answer_sync
@@ -16,6 +16,7 @@ from qunfs.protocol.replica.state_machine import Origin, Send
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B, Scripted
+from tests.protocol.talk import Talk
 from tests.support.records import barrier_at, history_of, timestamp
 
 QUORUM = range(5)
@@ -41,7 +42,7 @@ def test_an_adopted_version_has_its_contents_on_every_object() -> None:
     reply = world.adopt(record, 5)
     assert reply is not None
     assert reply.status is Status.ACCEPTED
-    assert reply.answer == world.stores[0].answer(A, record.lt)
+    assert reply.answer == b""
     for obj in (A, B):
         assert world.history(5, obj).latest == record
         theirs = dict(world.stores[0].open(obj, record.lt).scan())
@@ -62,9 +63,11 @@ def test_who_lacks_what_a_record_follows_does_not_adopt_it() -> None:
     assert reply.status is Status.ACCEPTED
 
 
-def test_one_server_s_word_is_not_enough_to_adopt() -> None:
+@pytest.mark.parametrize("holders", [(0,), (0, 1)])
+def test_what_less_than_a_repairable_set_holds_is_not_adopted(holders: tuple[int, ...]) -> None:
+    """With one of the two lying, a quorum shows nothing of it: it passes for lost, and its blocks are collected."""
     world = Scripted((A, B), liar=False)
-    record = _joint(world, (0,))
+    record = _joint(world, holders)
     reply = world.adopt(record, 5)
     assert reply is not None
     assert reply.status is Status.FAIL
@@ -152,11 +155,10 @@ def _vouches(world: Scripted, server: int, obj: int, lt: LogicalTimestamp) -> Vo
     return reply
 
 
-def test_who_holds_a_record_vouches_with_its_answer() -> None:
+def test_who_holds_a_record_vouches_and_keeps_its_answer() -> None:
     world = Scripted((A, B), liar=False)
     record = _joint(world)
-    vouched = _vouches(world, 0, A, record.lt)
-    assert (vouched.record, vouched.answer) == (record.wire, world.stores[0].answer(A, record.lt))
+    assert _vouches(world, 0, A, record.lt) == VouchReply(record.wire, b"")
     assert _vouches(world, 4, A, record.lt) == VouchReply(b"")
 
 
@@ -171,23 +173,20 @@ def test_who_lacks_a_record_on_a_sibling_does_not_vouch() -> None:
     assert _vouches(world, 0, A, record.lt) == VouchReply(b"")
 
 
-def test_who_has_not_run_a_method_does_not_vouch() -> None:
-    """Server 5 got the version by object sync and the record as a base: it knows no answer, and none counts as one."""
+def test_an_update_that_others_have_completed_gives_its_client_the_answer() -> None:
+    """Those that adopt it do not know that, but enough of those that vouch have run it."""
     world = Scripted((A,), liar=False)
-    world.send(world.request(Kind.METHOD, (A,)), QUORUM)
-    record = world.history(0, A).latest
-    assert world.send(world.request(Kind.METHOD, (A,)), (5,)) == [Status.ACCEPTED]
-    assert world.history(5, A).base == record
-    says = _vouches(world, 5, A, record.lt)
-    assert says == VouchReply(record.wire, b"")
-    asker = Synchroniser(4, world.quorums, world.stores[4], DEFAULT_LIMITS)
-    asker.want_vouched(record, 0b101111, 0.0)
-    finished = None
-    while asker.outgoing:
-        server, payload = asker.outgoing.pop(0)
-        finished = asker.on_reply(server, number_untrusted(payload), says, 0.0)
-    assert finished is not None
-    assert not finished.success
+    talk = Talk(world)
+    talk.append((A,), fresh=(A,))
+    sent, talk.client.rpc.outgoing = talk.client.rpc.outgoing, []
+    for server, payload in sent[:3]:
+        world.deliver(server, CLIENT, payload)
+    record = world.history(sent[0][0], A).latest
+    assert [world.adopt(record, server).status for server, _ in sent[3:]] == [Status.ACCEPTED] * 2
+    talk.client.rpc.outgoing = sent
+    talk.finish()
+    assert talk.client.completions[0].result == world.stores[sent[0][0]].answer(A, record.lt) != b""
+    assert world.oracles.entries(A) == (b"talk1",)
 
 
 def test_a_server_that_missed_a_version_fetches_it() -> None:

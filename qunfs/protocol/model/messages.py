@@ -355,7 +355,7 @@ class StatusReply:
 
 
 class VouchReply(NamedTuple):
-    """The record asked for and the answer of its version, or nothing."""
+    """The record asked for, or nothing; then ``answer`` is not empty if the server has gone past it."""
 
     record: bytes
     answer: bytes = b""
@@ -418,11 +418,12 @@ class ClockReply(NamedTuple):
 class BeginReply(NamedTuple):
     """The life and start of each server, as the sender knows them.
 
-    ``is_older``: the sender has data from before lives were recorded.
+    ``is_older``: the sender has data from before lives were recorded.  ``has_objects``: it has accepted something.
     """
 
     is_older: bool
     lives: tuple[tuple[int, int], ...]
+    has_objects: bool = False
 
     def pack(self, number: int) -> bytes:
         """The payload."""

@@ -548,12 +548,12 @@ def _lives_untrusted(value: object) -> tuple[int, ...]:
 
 
 def _begin_reply_untrusted(value: object) -> BeginReply:
-    is_older, lives = _fields_untrusted(value, bool, tuple)
+    is_older, lives, has_objects = _fields_untrusted(value, bool, tuple, bool)
     of_all = []
     for one in _list_untrusted(lives, DEFAULT_LIMITS.servers_max):
         number, times = _fields_untrusted(one, int, int)
         of_all.append((_life_untrusted(number), _life_untrusted(times)))
-    return BeginReply(is_older, tuple(of_all))
+    return BeginReply(is_older, tuple(of_all), has_objects)
 
 
 def _recall_reply_untrusted(value: object) -> RecallReply:

@@ -1,6 +1,6 @@
 """Fetching what a replica lacks from its peers: object sync and vouching (Figure 3, line 1014; section 3.5).
 
-Every question goes to more servers than can lie; an answer counts when that many agree on it.  State travels as the
+A record counts when a repairable set vouches for it, rows when more servers agree than can lie.  State travels as the
 net difference from a version the asker has, in chunks that are agreed on one by one: one server sends the rows, the
 others a digest of them.  What is too much to be held in memory is built in the store's rows, chunk by chunk, and
 becomes a version when it is whole.  Nothing waits here: replies and ticks move the jobs on, and the replica carries on
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from qunfs.protocol.model.errors import ObjectDamaged, VersionMissing
-from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, Kind, LogicalTimestamp
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -34,8 +34,6 @@ _MUCH_LATER: Final = 8
 GIVE_UP_S: Final = 5.0
 """How long a job may take without progress; the client asks again, with fresher views."""
 
-_SHORT_BYTES: Final = 1024
-"""There is always room for an answer of this length; most are shorter."""
 _LARGE_STATE_DIVISOR: Final = 4
 """A state is large if it exceeds ``staged_bytes_max`` divided by this."""
 
@@ -44,13 +42,10 @@ _UNKNOWN: Final = b""
 have them."""
 _NOT_VOUCHED: Final = b"-"
 """The same of a record that is to be vouched for."""
-_HELD: Final = b"="
-"""The vote of one that has it from others and does not know what was answered, or has something later: it vouches for
-nothing, and speaks against nothing."""
 _VOUCHED: Final = b"+"
-"""Followed by the answer: the vote of a host that vouches."""
+"""The vote of a host that holds the record."""
 _LATER: Final = b"later"
-"""In place of an answer: the host has gone past the record, if it ever had it."""
+"""The vote, and the answer, of a host that has gone past the record, if it ever had it."""
 
 Rows = tuple[tuple[bytes, bytes | None], ...]
 
@@ -79,13 +74,7 @@ def answer_vouch(store: StoreView, question: Vouch) -> VouchReply:
         return VouchReply(b"", _LATER)
     if record is None or not record.objects or not is_in_all(record, histories_of(store, record)):
         return VouchReply(b"")
-    answer = b"" if record.kind is Kind.BARRIER else store.answer(question.obj, question.lt)
-    return VouchReply(record.wire, answer or b"")
-
-
-def _vote_on_record(record: Candidate, answer: bytes) -> bytes:
-    """Hosts must agree on the answer too.  One that got a METHOD's version by object sync does not know it."""
-    return _VOUCHED + answer if record.kind is not Kind.METHOD or answer else _HELD
+    return VouchReply(record.wire)
 
 
 def _vote_on_chunk(reply: SyncReply) -> bytes:
@@ -107,7 +96,7 @@ class Job:
     """The client whose request it began for."""
     record: Candidate | None = None
     answer: bytes = b""
-    """The answer stored with the version; of a vouching, the answer vouched for."""
+    """The answer to be stored with the version."""
     is_made_up: bool = False
     """Whether more than can be faulty do not know a record to be vouched for, and no more do than can lie."""
     bases: list[LogicalTimestamp] = field(default_factory=list)
@@ -145,7 +134,7 @@ class Job:
 
     def useful_votes(self) -> list[bytes]:
         """The votes that would settle the question if enough hosts agreed."""
-        return [vote for vote in self.votes if vote not in (_UNKNOWN, _NOT_VOUCHED, _HELD)]
+        return [vote for vote in self.votes if vote not in (_UNKNOWN, _NOT_VOUCHED, _LATER)]
 
     def overdue(self, now: float) -> list[int]:
         """The hosts that have been silent for so long that others are asked in their place."""
@@ -256,13 +245,19 @@ class Synchroniser:
         best = 0 if favourite is None else job.votes[favourite]
         hopeful = best | mask_of(list(job.pending))
         for server in sorted(job.hosts, key=lambda host: self._late.get(host, now) > now):
-            if self._quorums.exceeds_malevolent(hopeful):
+            if self._is_enough(job, hopeful):
                 return True
             if not job.asked >> server & 1:
                 hopeful |= 1 << server
                 whole = job.asked == 0 or (favourite is not None and favourite not in job.chunks)
                 self._ask(key, job, server, whole=whole, now=now)
-        return self._quorums.exceeds_malevolent(hopeful)
+        return self._is_enough(job, hopeful)
+
+    def _is_enough(self, job: Job, servers: int) -> bool:
+        """Whether these settle a job's question if they agree.  A record that fewer hold may have been given up."""
+        if job.record is not None:
+            return self._quorums.contains_repairable(servers)
+        return self._quorums.exceeds_malevolent(servers)
 
     def _ask(self, key: JobKey, job: Job, server: int, whole: bool, now: float) -> None:
         number, self._next_number = self._next_number, self._next_number % NUMBER_MAX + 1
@@ -330,27 +325,21 @@ class Synchroniser:
 
     def _count(self, job: Job, server: int, vote: bytes) -> bool:
         job.votes[vote] = job.votes.get(vote, 0) | 1 << server
-        return self._quorums.exceeds_malevolent(job.votes[vote])
+        return self._is_enough(job, job.votes[vote])
 
-    def _contradict(self, job: Job, agreed: bytes, ignorance: bytes) -> None:
+    def _contradict(self, job: Job, agreed: bytes) -> None:
         """The question is settled: a host that claimed to know and said something else has lied."""
         for vote, servers in job.votes.items():
-            if vote not in (agreed, ignorance, _HELD):
+            if vote not in (agreed, _UNKNOWN):
                 self.contradicted |= servers
 
     def _on_vouched(self, key: JobKey, job: Job, server: int, reply: VouchReply, now: float) -> Finished | None:
         if job.record is None:
             return None
-        vote, room = _NOT_VOUCHED, max(_SHORT_BYTES, self._limits.staged_bytes_max - self._held_bytes)
-        if reply.record == job.record.wire and len(reply.answer) <= room:
-            vote = _vote_on_record(job.record, reply.answer)
-            job.size += len(reply.answer)
-            self._held_bytes += len(reply.answer)
-        elif reply.answer:  # too much for now, or there is something later
-            vote = _HELD
-        if self._count(job, server, vote) and vote not in (_NOT_VOUCHED, _HELD):
-            self._contradict(job, vote, _NOT_VOUCHED)
-            job.answer = reply.answer
+        vote = _LATER if reply.answer else _NOT_VOUCHED
+        if reply.record == job.record.wire:
+            vote = _VOUCHED
+        if self._count(job, server, vote) and vote == _VOUCHED:
             return self._finish(key, job, success=True)
         self._ask_enough(key, job, now)
         return None if job.pending else self._end_vouching(key, job)
@@ -378,7 +367,7 @@ class Synchroniser:
             is_unknown = self._quorums.exceeds_malevolent(job.votes.get(_UNKNOWN, 0))
             return self._next_base(key, job, now) if is_unknown and not is_open else None
         if vote in job.chunks or reply.rows:
-            self._contradict(job, vote, _UNKNOWN)
+            self._contradict(job, vote)
             rows, more = (reply.rows, reply.more) if reply.rows else job.chunks[vote]
             return self._take_chunk(key, job, rows, more, now)
         if not job.votes[vote] & ~job.sources:

@@ -34,6 +34,8 @@ from qunfs.protocol.replica.life_numbers import (
 from qunfs.protocol.replica.lives import Lives
 from qunfs.protocol.store.interface import StoreView
 
+HAS_PAST: Final = b"has past"
+"""The driver's note in a store that takes another's place.  A liar may never have had a start noted."""
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
@@ -87,7 +89,7 @@ class Beginning:
         self._is_ahead = False
         """Whether something was accepted since that start."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
-        self._is_empty = learnt_to == WHOLE and self._life == UNKNOWN and not store.histories(0, 1)[0]
+        self._is_empty = is_unused(store)
         self._hosts = 0
         """Those others that have noted this life, and so do not go by what was said in an earlier one."""
         self._inquiry = Inquiry()
@@ -207,10 +209,15 @@ class Beginning:
             if self._quorums.exceeds_malevolent(mask_of([s for s in self._begins if self._is_news(self._said(s))])):
                 raise Outdated("the others know of a start of this server that its data does not know of")
             self._announce(self._life.number)
-        elif known > UNKNOWN or is_older:
+        elif known > UNKNOWN or is_older or self._succeeds_another():
             self._recover_from_loss(wall_ns)
         else:
             self._announce(0)
+
+    def _succeeds_another(self) -> bool:
+        """Whether the driver knows of a past, and anything can be established: in a new cluster nobody could learn."""
+        holders = mask_of([server for server, said in self._begins.items() if said.has_objects])
+        return self._store.note(HAS_PAST) != b"" and self._quorums.exceeds_malevolent(holders)
 
     def _recover_from_loss(self, wall_ns: int) -> None:
         """The disk is empty, but this server has a past: begin another life and learn everything anew."""
@@ -336,6 +343,16 @@ class Beginning:
         self._store.set_note(_OWN, msgpack.packb(state))
         learning.noted()
         self._store.set_note(_STARTS, msgpack.packb((self._server, self._has_served, self._starts)))
+
+
+def has_objects(store: StoreView) -> bool:
+    """Whether a store holds any history."""
+    return len(store.histories(0, 1)[0]) > 0
+
+
+def is_unused(store: StoreView) -> bool:
+    """Whether no replica has begun a life with a store, or accepted anything."""
+    return store.note(_OWN) == b"" and not has_objects(store)
 
 
 def _said_of(server: int, said: BeginReply) -> Life:

@@ -84,7 +84,7 @@ from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.queries import Reader
-from qunfs.protocol.replica.startup import Beginning, Stage
+from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
 from qunfs.protocol.replica.turn_enforcement import TurnEnforcer
 from qunfs.protocol.replica.turns import Turns
 from qunfs.protocol.store.interface import Redo, StoreView
@@ -150,7 +150,7 @@ class Replica:
         self._reader = Reader(store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.patience)
         self._sync = Synchroniser(server, quorums, store, limits)
         self._parking: Parking[Origin] = Parking(limits)
-        self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, bytes]] = OrderedDict()
+        self._vouched: OrderedDict[LogicalTimestamp, Candidate] = OrderedDict()
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
         """By the bytes of a candidate."""
         self._repair_rate = RepairRate()
@@ -511,7 +511,10 @@ class Replica:
     # ---- inline repair: vouched adoption
 
     def _adopt(self, origin: Origin, message: Adopt, payload: bytes, now: float, wall_ns: int) -> UpdateReply | None:
-        """Accept a record that other servers have accepted, once enough of them vouch for it."""
+        """Accept a record that other servers have accepted, once a repairable set of them vouches for it.
+
+        Any client may ask, so the reply never has the record's answer.
+        """
         record = message.record
         refused = self._admit_adoption(origin, record, now)
         if refused is not None:
@@ -521,15 +524,14 @@ class Replica:
         own = histories_of(self.store, record)
         repeated = self._repeated(record, own)
         if repeated is not None:
-            return repeated
+            return repeated._replace(answer=b"")
         if self._taking_turns.contests:
             put_off = self._turn_enforcer.put_off(origin.principal, record.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
         if not may_adopt(record, own):
             return self._fail(record)
-        answer = self._vouched_answer(record)
-        if answer is None:
+        if not self._is_vouched(record):
             if self.room >= Room.LOW and ZERO_HISTORY in own and not self._rationing.allows_new(origin.principal, now):
                 return UpdateReply(Status.BUSY)
             if not self._adoption_rate.allows(origin.principal, ANY_OBJECT, now):
@@ -539,10 +541,10 @@ class Replica:
         lacking = self._lacking_contents(record)
         if lacking:
             wanted, hosts, asker = record.src, message.hosts, origin.principal
-            jobs = [self._sync.want_version(obj, wanted, hosts, answer, now, asker) for obj in lacking]
+            jobs = [self._sync.want_version(obj, wanted, hosts, b"", now, asker) for obj in lacking]
             return self._park(origin, payload, jobs)
         self._vouched.pop(record.lt)
-        return self._accept(Setup(record, tuple([history.latest for history in own])), own, [], answer, adopted=True)
+        return self._accept(Setup(record, tuple([history.latest for history in own])), own, [], b"", adopted=True)
 
     def _admit_adoption(self, origin: Origin, record: Candidate, now: float) -> UpdateReply | None:
         rights = self._rights_of(origin)
@@ -559,10 +561,9 @@ class Replica:
             return UpdateReply(Status.BUSY)
         return None
 
-    def _vouched_answer(self, record: Candidate) -> bytes | None:
-        """The answer of a record, if more servers than can lie have vouched for both."""
+    def _is_vouched(self, record: Candidate) -> bool:
         known = self._vouched.get(record.lt)
-        return None if known is None or known[0] != record else known[1]
+        return known is not None and known == record
 
     def _lacking_contents(self, record: Candidate) -> list[int]:
         """The objects of which the record's version has yet to be fetched."""
@@ -600,7 +601,7 @@ class Replica:
             if not finished.success and job.is_made_up:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _MADE_UP_COST, now)
             elif finished.success:
-                self._vouched[job.target] = (job.record, job.answer)
+                self._vouched[job.target] = job.record
                 if len(self._vouched) > self.limits.waiting_requests_max:
                     self._vouched.popitem(last=False)
         sends: list[Send] = []
@@ -687,4 +688,4 @@ class Replica:
             self._lives.hear_from(server, Life(question.life, question.start), now, wall_ns)
         else:
             self._lives.forget(server)  # it has just started, perhaps with an older disk
-        return BeginReply(self._lives.are_younger, self._lives.all())
+        return BeginReply(self._lives.are_younger, self._lives.all(), has_objects(self._bare_store))

@@ -39,25 +39,41 @@ def parked_requests_are_not_judged_again() -> None:
     wrap(acceptance.may_adopt, lambda real, record, own: record.lt in adopting.self._vouched or real(record, own))
 
 
-@mutant("b+1 vouch", ADOPTION, f"{RULES}::test_what_nobody_holds_is_not_adopted")
+@mutant("a repairable set vouches", ADOPTION, f"{RULES}::test_what_nobody_holds_is_not_adopted")
 def adoption_on_the_client_s_word() -> None:
     """A client's record is adopted with whatever contents can be had."""
 
-    def take_for_vouched(real, self, record):
-        if real(self, record) is None:
-            self._vouched[record.lt] = (record, b"?")
-        return real(self, record)
+    def take_for_vouched(self, record):
+        self._vouched[record.lt] = record
+        return True
 
-    wrap(Replica._vouched_answer, take_for_vouched)
+    replace(Replica._is_vouched, take_for_vouched)
 
 
-@mutant("record, contents and answer", ADOPTION, f"{RULES}::test_an_adopted_version_has_its_contents_on_every_object")
+@mutant("a repairable set vouches", ADOPTION, f"{RULES}::test_what_less_than_a_repairable_set_holds_is_not_adopted")
+def two_vouchers_revive_a_record() -> None:
+    """A liar and one correct server bring back an update that a quorum has shown nothing of."""
+    replace(Synchroniser._is_enough, lambda self, job, servers: self._quorums.exceeds_malevolent(servers))
+
+
+@mutant("an answer is its own client's", ADOPTION, "tests/adversaries/test_disclosure.py")
+def adoptions_tell_the_answer() -> None:
+    """Whoever asks for the adoption of a record that is there gets the rows that its client was told of."""
+
+    def with_answer(real, self, origin, message, *rest):
+        own = acceptance.histories_of(self.store, message.record)
+        return self._repeated(message.record, own) or real(self, origin, message, *rest)
+
+    wrap(Replica._adopt, with_answer)
+
+
+@mutant("record and contents", ADOPTION, f"{RULES}::test_an_adopted_version_has_its_contents_on_every_object")
 def adoption_without_contents() -> None:
     """Contents are fetched for the first object only."""
     wrap(Replica._lacking_contents, lambda real, self, record: real(self, Altered(record, objects=record.objects[:1])))
 
 
-@mutant("they vouch identically", ADOPTION, f"{SYNCING}::test_vouchers_must_agree_on_record_and_answer")
+@mutant("they vouch identically", ADOPTION, f"{SYNCING}::test_vouchers_must_hold_the_very_record")
 def vouching_for_any_record() -> None:
     """Whoever holds some record at that time vouches for this one."""
 
@@ -67,18 +83,6 @@ def vouching_for_any_record() -> None:
         return real(self, key, job, server, reply, now)
 
     wrap(Synchroniser._on_vouched, as_the_wanted_one)
-
-
-@mutant("they vouch identically", ADOPTION, f"{SYNCING}::test_vouchers_must_agree_on_record_and_answer")
-def vouching_for_any_answer() -> None:
-    """Vouchers need not agree on the answer."""
-    wrap(object_sync._vote_on_record, lambda real, record, answer: real(record, answer).removesuffix(answer))
-
-
-@mutant("only who ran a method knows its answer", ADOPTION, f"{RULES}::test_who_has_not_run_a_method_does_not_vouch")
-def vouching_without_an_answer() -> None:
-    """A server that holds a METHOD's version by sync vouches for an empty answer."""
-    replace(object_sync._vote_on_record, lambda record, answer: object_sync._VOUCHED + answer)
 
 
 @mutant("all its objects together", ADOPTION, f"{RULES}::test_who_lacks_a_record_on_a_sibling_does_not_vouch")
