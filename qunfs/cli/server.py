@@ -79,7 +79,7 @@ def replace(
     """Replace a server by one that begins anew.
 
     The new one gets keys of its own, the old one is refused from now on.  If it runs on this machine, it is stopped;
-    what it had stored is moved aside.
+    what it had stored is moved aside, on another machine too.  The new one learns everything from the others.
 
     \b
     Example:
@@ -99,7 +99,7 @@ def replace(
     loaded.server_directory(server)
     if not force:
         require_others(loaded, server)
-    loaded = changing.rotate_server(directory, server, where)
+    loaded = changing.rotate_server(directory, server, where, anew=True)
     units.stop(loaded, [server])
     aside = changing.set_data_aside(loaded, server)
     new = loaded.servers[server]

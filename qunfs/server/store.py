@@ -16,6 +16,7 @@ from typing import Final
 from qunfs.paths import sync_directory
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.versions import Genesis, VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
@@ -23,6 +24,8 @@ from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
 """The note of a replica that was started although it may have forgotten what it had answered."""
+_REPLACEMENT: Final = b"replacement"
+"""The note that says for which replacement of its server the data was begun."""
 _ROOM_AGAIN: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _LEAST: Final = {Room.ENOUGH: RESERVE_BYTES // 2, Room.SHORT: RESERVE_BYTES // 4, Room.LOW: RESERVE_BYTES // 16}
@@ -58,6 +61,19 @@ class ReplicaStore(VersionStore):
             room = max(room, Room.SHORT)
         self._room = room
         return room
+
+    def take_place(self, replacement: bytes) -> None:
+        """Have the replica learn first if it follows another; ``replacement`` is its server's in cluster.toml.
+
+        Raises Outdated when the data is that of the server which was replaced: it may have been a liar's.
+        """
+        if is_unused(self):
+            self.set_note(_REPLACEMENT, replacement)
+            if replacement or _has_older_beside(self.directory):
+                self.set_note(HAS_PAST, b"1")
+            self.commit()
+        elif replacement and replacement != self.note(_REPLACEMENT):
+            raise Outdated("the data is from before this server was replaced")
 
     def wait_for_room(self, wait: Callable[[], bool]) -> None:
         """Instead of failing on a full disk, try again for as long as this, which may sleep, says True."""
@@ -130,6 +146,10 @@ def set_aside(directory: Path) -> Path:
             sync_directory(directory.parent)
             return other
     raise StorageError(f"{directory.parent} has too many old data directories: remove some")
+
+
+def _has_older_beside(directory: Path) -> bool:
+    return any(directory.parent.glob(f"{directory.name}.old*"))
 
 
 def _lock(directory: Path) -> int:

@@ -1,6 +1,7 @@
 """Who may open a data directory, and when what lies in it is not to be trusted."""
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -9,9 +10,10 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
+from qunfs.protocol.replica.startup import HAS_PAST, Outdated
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.server.store import ReplicaStore, open_store
-from tests.support.records import history_of, timestamp
+from qunfs.server.store import ReplicaStore, open_store, set_aside
+from tests.support.records import barrier_at, history_of, timestamp
 
 GENESIS = {1: {b"mode": b"0755"}}
 LT = timestamp(1)
@@ -183,3 +185,36 @@ def test_a_damaged_log_is_refused_unless_loss_is_accepted(data):
             open_store(data, GENESIS)
     open_store(data, GENESIS, accept_loss=True).close()
     open_store(data, GENESIS).close()
+
+
+# ---- taking another server's place
+
+
+def _has_past(directory: Path, replacement: bytes) -> bool:
+    """Open a store for a server with this replacement, and use it."""
+    store = open_store(directory, {})
+    try:
+        store.take_place(replacement)
+        store.set_history(7, history_of(ZERO, barrier_at(1, 7)))
+        store.commit()
+        return store.note(HAS_PAST) != b""
+    finally:
+        store.close()
+
+
+def test_data_from_before_a_replacement_is_not_used(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    assert not _has_past(data, b"")
+    for replacement in (b"first", b"second"):
+        with pytest.raises(Outdated, match="before this server was replaced"):
+            _has_past(data, replacement)
+        shutil.rmtree(data)
+        assert _has_past(data, replacement)
+        assert _has_past(data, replacement), "it is its own from then on"
+    assert _has_past(data, b""), "a line that is lost from cluster.toml costs no data"
+
+
+def test_data_that_was_set_aside_is_a_past(tmp_path: Path) -> None:
+    assert not _has_past(tmp_path / "data", b"")
+    set_aside(tmp_path / "data")
+    assert _has_past(tmp_path / "data", b"")

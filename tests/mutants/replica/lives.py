@@ -5,9 +5,10 @@ from qunfs.protocol.replica import lives
 from qunfs.protocol.replica.learning import Learning
 from qunfs.protocol.replica.life_numbers import Life, is_of_now
 from qunfs.protocol.replica.lives import Lives
-from qunfs.protocol.replica.startup import Beginning, Stage
+from qunfs.protocol.replica.startup import HAS_PAST, Beginning, Stage, is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.server.store import ReplicaStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
@@ -18,6 +19,7 @@ RULES = "tests/protocol/test_rules_lives.py"
 SCHEDULES = "tests/adversaries/test_lives_schedules.py"
 MENDS = "tests/adversaries/test_lives_mends.py"
 STARTS = "tests/adversaries/test_starts.py"
+SUCCESSORS = "tests/adversaries/test_successors.py"
 
 
 @mutant("who begins serves nobody yet", LIVES, f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows")
@@ -223,3 +225,35 @@ def starts_wait_for_a_quorum() -> None:
 def starts_wait_for_nobody() -> None:
     """A disk that has counted more starts than the one in use passes for the later one."""
     replace(Beginning._noted, lambda self: mask_of(self._others), inside=Beginning.mark_time)
+
+
+@mutant("a successor learns", LIVES, f"{SUCCESSORS}::test_the_successor_of_a_server_that_nobody_knows_of_learns")
+def successors_are_new() -> None:
+    """Who replaces a liar denies what that had accepted."""
+    returns(Beginning._succeeds_another, False)
+
+
+@mutant("a successor learns", LIVES, "tests/store/test_open_store.py::test_data_from_before_a_replacement_is_not_used")
+def successors_keep_the_data() -> None:
+    """Who replaces a liar on the same machine goes on with what that had stored."""
+    wrap(ReplicaStore.take_place, lambda real, self, replacement: is_unused(self) and real(self, replacement))
+
+
+@mutant(
+    "only a successor learns without a known past",
+    LIVES,
+    f"{SUCCESSORS}::test_servers_that_are_late_for_a_new_cluster_do_not_wait_for_each_other",
+)
+def whoever_is_late_learns() -> None:
+    """A new cluster never gets a quorum."""
+    returns(VersionStore.note, b"1", inside=Beginning._succeeds_another)
+
+
+@mutant(
+    "a successor learns only if others hold something",
+    LIVES,
+    f"{SUCCESSORS}::test_servers_that_were_replaced_before_the_first_start_do_not_wait_for_each_other",
+)
+def successors_learn_in_a_new_cluster() -> None:
+    """A cluster in which two servers were replaced before it first started never gets a quorum."""
+    replace(Beginning._succeeds_another, lambda self: self._store.note(HAS_PAST) != b"")
