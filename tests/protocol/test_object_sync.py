@@ -162,13 +162,14 @@ def test_others_are_asked_at_once_for_a_host_that_cannot_be_reached(sync: Synchr
 # ---- vouching
 
 
-def test_hosts_that_lack_a_record_keep_nobody_from_vouching(sync: Synchroniser) -> None:
-    """A client may name the hosts badly: that two do not hold the record says nothing about the others."""
-    sync.want_vouched(RECORD, 0b111110, 0.0)
+def test_hosts_that_lack_a_record_keep_nobody_from_vouching() -> None:
+    """A client may name the hosts badly: that four of eight do not hold the record says nothing about the others."""
+    sync = Synchroniser(0, threshold(1, 2), VersionStore(MemoryRows(), {}), SMALL)
+    sync.want_vouched(RECORD, 0b11110, 0.0)
     finished = None
     while asked := _asked(sync):
         for server, number, _ in asked:
-            holds = server in (3, 4, 5)
+            holds = server > 4
             reply = VouchReply(RECORD.wire) if holds else VouchReply(b"")
             finished = sync.on_reply(server, number, reply, 0.0) or finished
     assert finished is not None
