@@ -1,5 +1,6 @@
 """``qunfs nfs``: serve a cluster's file system to NFS clients."""
 
+import os
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -52,7 +53,7 @@ def nfs(
     """Serve a cluster over NFS.
 
     It speaks NFS version 3 over TCP, in the foreground until Ctrl-C or SIGTERM, and prints the command that mounts it.
-    Without --export or --exports, all of the file system is open to every user of this machine, and to nobody else.
+    Without --export or --exports, all of the file system is open to this machine's root and to you, and to nobody else.
 
     Options of an export: ro (default) or rw, root_squash (default) or no_root_squash, all_squash, anonuid=N, anongid=N,
     secure (default: only ports below 1024) or insecure, manage_gids (take users' groups from this machine).
@@ -66,16 +67,19 @@ def nfs(
     """
     from qunfs import cluster
     from qunfs.cli.nfs_process import NfsRequest, serve
-    from qunfs.nfsd.exports import DEFAULT, Exports, parse_line, read_file
+    from qunfs.nfsd.exports import DEFAULT, Exports, default_exports, parse_line, read_file
     from qunfs.nfsd.server import parse_listen
     from qunfs.paths import absolute
+    from qunfs.protocol.model.operation import Credentials
 
     try:
         host, port = parse_listen(listen)
-        given = [one for line in export or ([] if exports else [DEFAULT]) for one in parse_line(line)]
+        given = [one for line in export or [] for one in parse_line(line)]
     except LocalError as error:
         raise typer.BadParameter(str(error)) from error
     given += read_file(exports) if exports else []
+    if not (export or exports):
+        given = default_exports(Credentials(os.getuid(), os.getgid(), tuple(os.getgroups())))
     if not given:
         raise typer.BadParameter(f"--export: exports nothing; give a line like: {DEFAULT}")
     loaded = cluster.load(directory)

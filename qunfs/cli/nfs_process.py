@@ -4,6 +4,7 @@ import contextlib
 import ipaddress
 import logging
 import os
+import resource
 import secrets
 import shlex
 import time
@@ -31,11 +32,13 @@ from qunfs.fuse_client.gathering import gathering
 from qunfs.fuse_client.replication import replicating
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
+from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.handles import load_key
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.overlaps import surprises
 from qunfs.nfsd.portmap import PORTMAP_PORT
 from qunfs.nfsd.server import NfsServer, listen
 from qunfs.objects import REGISTRY
@@ -99,8 +102,17 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 await gathered.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
                 locks = LockManager(request.contents, Callbacks(request.host, PORTMAP_PORT), request.grace_seconds)
-                server = NfsServer(service, access, FileData(service, store, gathered, replication), own, locks=locks)
+                data = FileData(service, store, gathered, replication)
+                server = NfsServer(service, access, data, own, _bounds(), locks)
                 await _serve(request, core, server, blocks)
+
+
+def _bounds() -> Bounds:
+    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    bounds = DEFAULT_BOUNDS.within(descriptors)
+    if bounds != DEFAULT_BOUNDS:
+        log.info("%d descriptors allow %d connections; for more, raise ulimit -Hn", descriptors, bounds.connections)
+    return bounds
 
 
 async def _contents(request: NfsRequest) -> ContentStore:
@@ -153,7 +165,7 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
 
 async def _warn(request: NfsRequest, server: NfsServer) -> None:
     """Of what the operator may not have meant."""
-    exports = [export for same in request.exports.by_path.values() for export in same]
+    exports = request.exports.given
     if not ipaddress.ip_address(request.host).is_loopback:
         log.warning(
             "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
@@ -164,8 +176,10 @@ async def _warn(request: NfsRequest, server: NfsServer) -> None:
             log.warning("nothing is exported to other machines: add --export '/ NETWORK(rw)'")
     elif not any(_is_for_loopback(export) for export in exports):
         log.warning("only this machine reaches %s, and nothing is exported to it: add --listen ADDRESS", request.host)
-    if any(export.network.is_loopback and not export.secure for export in exports):
+    if any(_is_for_loopback(export) and not (export.secure or export.private_to) for export in exports):
         log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
+    for surprise in surprises(exports):
+        log.warning("%s", surprise)
     for path in request.exports.by_path:
         try:
             await server.mounts.root_of(path)
@@ -189,6 +203,6 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
         name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
     else:
         name = f"[{host}]" if is_ipv6 else host
-    options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port}"
+    options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
     source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
     return f"mount -t nfs -o {options}{'' if has_portmapper and remote else ',nolock'} {source} /mnt"

@@ -1,27 +1,42 @@
-"""TCP connections: many calls at once on each, in bounded memory, and no client in the way of another."""
+"""TCP connections: many calls at once on each, in bounded memory, and no client in the way of another.
+
+A call gets room for itself and its reply before more than its beginning is read, and asks for no more later.  So it
+can always finish, and a client for which there is no room is slowed by TCP.
+"""
 
 import contextlib
 import errno
-import ipaddress
 import logging
 import select
 import socket
-import time
-from collections import Counter, deque
-from collections.abc import Callable
-from dataclasses import dataclass
+import weakref
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
 
-from qunfs.nfsd.records import RecordDecoder, marked
+from qunfs.nfsd.admission import Admission, address_of
+from qunfs.nfsd.crowd import Crowd
+from qunfs.nfsd.records import DATA_BYTES_MAX, RecordDecoder, marked
+from qunfs.nfsd.room import Room
 from qunfs.nfsd.rpc import Address, Dispatcher, Peer
 from qunfs.nfsd.xdr import Garbage
 
+__all__ = ["DEFAULT_BOUNDS", "Bounds", "Connections", "address_of"]
+
 log = logging.getLogger("qunfs.nfs")
 
-_READ_BYTES: Final = 128 * 1024
+_HEAD_BYTES: Final = 4096
+"""What is read without room: any call but a WRITE or one with a very long name."""
+_READ_BYTES: Final = 256 * 1024
+_COPIES: Final = 2
+"""Of a running call: the record, and the arguments that are cut out of it."""
+_PROGRESS_BYTES: Final = 32 * 1024
 _ACCEPT_AGAIN_S: Final = 0.1
+_DESCRIPTORS_KEPT: Final = 2048
+"""For the files of running calls and unstable writes, and for replicas, strangers, the portmapper and callbacks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,36 +50,94 @@ class Bounds:
     calls: int = 512
     """Running.  A call goes on when its connection is lost, since the client is going to repeat it."""
     buffered_bytes: int = 128 * 1024 * 1024
-    """Incomplete calls and unsent replies.  Beyond this, the address with the most loses its fullest connection."""
+    """Room for long calls and replies.  An address gets half of it at most, and a connection a 32nd."""
+    stalled_s: float = 10.0
+    """How long a client may hardly read or send while others wait for the room that it holds."""
+
+    @property
+    def few(self) -> int:
+        """Connections for a side matter: strangers, or the portmapper."""
+        return max(self.connections // 16, 2)
+
+    def within(self, descriptors: int) -> "Bounds":
+        """For a process that has only so many."""
+        quarter = descriptors // 4
+        connections = min(self.connections, max(descriptors - _DESCRIPTORS_KEPT, quarter))
+        return replace(self, connections=connections, calls=min(self.calls, quarter))
 
 
 DEFAULT_BOUNDS: Final = Bounds()
 
 
+class _Stalled(Exception):
+    """A client holds room that others wait for, and does not get on."""
+
+
+class _Source:
+    """What the connections of an address share.  It lives as long as one of them or of their calls."""
+
+    def __init__(self, room: Room) -> None:
+        self.room, self.calls = room, 0
+
+
 class _Connection:
-    def __init__(self, sock: socket.socket, peer: Peer, calls: int) -> None:
-        self.socket, self.peer = sock, peer
+    def __init__(self, sock: socket.socket, peer: Peer, source: _Source, admitted: bool, bounds: Bounds) -> None:
+        self.socket, self.peer, self.source, self.admitted = sock, peer, source, admitted
         self.decoder = RecordDecoder()
-        self.records: deque[bytes] = deque()
-        """Calls about to begin.  trio starts tasks in any order, and an UNLOCK must not overtake its LOCK."""
-        self.slots = trio.Semaphore(calls)
+        self.records: deque[tuple[bytes, int]] = deque()
+        """Calls about to begin, and their room.  trio starts tasks in any order; an UNLOCK must follow its LOCK."""
+        self.room = Room(bounds.buffered_bytes // 32, source.room)
+        self.slots = trio.Semaphore(bounds.calls_of_connection)
         self.sending = trio.StrictFIFOLock()
         self.scope = trio.CancelScope()
-        self.buffered = self.calls = 0
-        self.used = time.monotonic()
+        self.calls = 0
+        self.is_open = True
+
+
+class _Transfer:
+    """One message on its way to or from a client."""
+
+    def __init__(self, connection: _Connection, stalled_s: float) -> None:
+        self._connection, self._stalled_s = connection, stalled_s
+        self._since = trio.current_time()
+        self.moved = 0
+
+    async def wait(self, until_ready: Callable[[socket.socket], Awaitable[None]]) -> None:
+        """After a try that has moved nothing.  It may end early: a socket takes bytes long before it says so."""
+        if self.moved >= _PROGRESS_BYTES:
+            self._since, self.moved = trio.current_time(), 0
+        elif trio.current_time() - self._since > self._stalled_s and self._connection.room.is_wanted_around:
+            raise _Stalled("it has all but stopped reading or sending, and others wait for its memory")
+        with trio.move_on_after(self._stalled_s / 4):
+            await until_ready(self._connection.socket)
 
 
 class Connections:
-    """Serves a dispatcher's programs to the addresses that ``admits`` lets in."""
+    """Serves a dispatcher's programs to the addresses that ``admits`` lets in; if there are ``users``, to them only.
+
+    Strangers have connections and room apart, so they take nothing from clients.
+    """
 
     def __init__(
-        self, dispatcher: Dispatcher, admits: Callable[[Address], bool], bounds: Bounds = DEFAULT_BOUNDS
+        self,
+        dispatcher: Dispatcher,
+        admits: Callable[[Address], bool],
+        bounds: Bounds = DEFAULT_BOUNDS,
+        users: Collection[int] = (),
     ) -> None:
-        self._dispatcher, self._admits, self._bounds = dispatcher, admits, bounds
-        self._open: set[_Connection] = set()
+        self._dispatcher, self._admission, self._bounds = dispatcher, Admission(admits, users), bounds
+        self._clients: Crowd[Address, _Connection] = Crowd()
+        self._strangers: Crowd[Address, _Connection] = Crowd()
+        self._room = Room(bounds.buffered_bytes)
+        self._sources: weakref.WeakValueDictionary[Address, _Source] = weakref.WeakValueDictionary()
+        self._outside = _Source(Room(bounds.buffered_bytes // 32))
         self._running = trio.Semaphore(bounds.calls)
         self._activity = select.epoll()
-        self.buffered = 0
+
+    @property
+    def buffered(self) -> int:
+        """The room that clients hold."""
+        return self._room.held
 
     def fileno(self) -> int:
         """Readable while some client has sent something that has not been read."""
@@ -72,10 +145,10 @@ class Connections:
 
     def clients(self) -> list[dict[str, str | int]]:
         """Each connected address, with its connections and the calls on them."""
-        connections, calls = self._by_address(lambda _: 1), self._by_address(lambda one: one.calls)
+        groups = self._clients.groups
         return [
-            {"address": str(address), "connections": connections[address], "calls": calls[address]}
-            for address in sorted(connections, key=str)
+            {"address": str(address), "connections": len(groups[address]), "calls": self._sources[address].calls}
+            for address in sorted(groups, key=str)
         ]
 
     async def serve(self, listener: socket.socket) -> None:
@@ -85,112 +158,150 @@ class Connections:
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 try:
-                    sock, (host, port, *_) = listener.accept()
+                    nursery.start_soon(self._serve_one, *listener.accept(), nursery)
                 except (BlockingIOError, ConnectionError):
                     continue
                 except OSError as error:
                     log.warning("no connection can be taken: %s; raise the limit (ulimit -n)", error.strerror)
-                    if error.errno == errno.EMFILE and self._open:
-                        self._drop_idlest()
+                    if error.errno == errno.EMFILE and (crowd := self._strangers or self._clients):
+                        self._drop(crowd.idlest(), "too many connections")
                     await trio.sleep(_ACCEPT_AGAIN_S)
-                    continue
-                nursery.start_soon(self._serve_one, sock, Peer(address_of(host), port), nursery)
 
-    async def _serve_one(self, sock: socket.socket, peer: Peer, calls: trio.Nursery) -> None:
-        if not self._admits(peer.address):
-            log.warning("%s is refused: nothing is exported to it (see --export)", peer.address)
-            sock.close()
-            return
-        connection = _Connection(sock, peer, self._bounds.calls_of_connection)
-        self._open.add(connection)
-        if len(self._open) > self._bounds.connections:
-            self._drop_idlest()
+    async def _serve_one(self, sock: socket.socket, sender: tuple[str, int], calls: trio.Nursery) -> None:
+        with sock, contextlib.suppress(OSError):
+            sock.setblocking(False)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)  # or megabytes in the kernel
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            self._activity.register(sock, select.EPOLLIN)
+            connection = self._enter(sock, *self._admission.judge(sock, sender))
+            try:
+                with connection.scope:
+                    while await self._begin_call(connection):
+                        calls.start_soon(self._answer, connection)
+                    for _ in range(self._bounds.calls_of_connection):  # who has only stopped sending gets the replies
+                        await _acquire(connection.slots)
+            except (Garbage, _Stalled) as error:
+                self._drop(connection, str(error))
+            finally:
+                self._drop(connection)
+                trio.lowlevel.notify_closing(sock)
+
+    def _enter(self, sock: socket.socket, peer: Peer, refusal: str) -> _Connection:
+        if refusal:
+            log.warning("%s is refused: %s", peer.address, refusal)
+            crowd, most, source = self._strangers, self._bounds.few, self._outside
+        else:
+            new = _Source(Room(self._bounds.buffered_bytes // 2, self._room))
+            crowd, most, source = self._clients, self._bounds.connections, self._sources.setdefault(peer.address, new)
+        connection = _Connection(sock, peer, source, not refusal, self._bounds)
+        crowd.add(peer.address, connection)
+        if len(crowd) > most:
+            self._drop(crowd.idlest(), "too many connections")
+        return connection
+
+    async def _begin_call(self, connection: _Connection) -> bool:
+        """Read a call and get all that it needs; False at the end of the stream."""
+        decoder = connection.decoder
+        while (record := decoder.take_untrusted()) is None and decoder.held < _HEAD_BYTES:
+            await trio.lowlevel.wait_readable(connection.socket)
+            with contextlib.suppress(BlockingIOError):
+                if not self._receive(connection, _HEAD_BYTES - decoder.held):
+                    return False
+        if record is None:
+            room = _COPIES * decoder.announced + self._dispatcher.reply_bytes_untrusted(decoder.head)
+        else:
+            room = self._dispatcher.reply_bytes_untrusted(record)
+        await _acquire(connection.slots)
+        if room:
+            await connection.room.take(room)
         try:
-            with connection.scope, contextlib.suppress(OSError):
-                sock.setblocking(False)
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                self._activity.register(sock, select.EPOLLIN)
-                await self._read(connection, calls)
-        except Garbage as error:
-            self._drop(connection, str(error))
+            if record is None and (record := await self._rest(connection)) is None:
+                connection.slots.release()
+                return False
+            await _acquire(self._running)
+            connection.records.append((record, room))
+            room = 0
         finally:
-            self._drop(connection)
-            trio.lowlevel.notify_closing(sock)
-            sock.close()
+            if room:
+                connection.room.give(room)
+        if connection.is_open:
+            connection.calls += 1
+            connection.source.calls += 1
+        return True
 
-    async def _read(self, connection: _Connection, calls: trio.Nursery) -> None:
-        decoder, counted = connection.decoder, 0
-        while data := await _receive(connection.socket):
-            connection.used = time.monotonic()
-            decoder.feed(data)
-            counted += len(data)
-            self._count(connection, len(data))
-            del data  # or every idle connection would hold its last bytes, uncounted
-            while (record := decoder.take_untrusted()) is not None:
-                await _acquire(connection.slots)
-                await _acquire(self._running)
-                connection.calls += 1
-                connection.records.append(record)
-                calls.start_soon(self._answer, connection)
-            self._count(connection, decoder.held - counted)
-            counted = decoder.held
-        for _ in range(self._bounds.calls_of_connection):  # a client that has only stopped sending gets its replies
-            await _acquire(connection.slots)
+    async def _rest(self, connection: _Connection) -> bytes | None:
+        """A long record; None at the end of the stream."""
+        decoder, transfer = connection.decoder, _Transfer(connection, self._bounds.stalled_s)
+        while (record := decoder.take_untrusted()) is None:
+            try:
+                count = self._receive(connection, min(decoder.missing + _HEAD_BYTES, _READ_BYTES))
+            except BlockingIOError:
+                await transfer.wait(trio.lowlevel.wait_readable)
+                continue
+            if not count:
+                break
+            transfer.moved += count
+        return record
+
+    def _receive(self, connection: _Connection, most: int) -> int:
+        data = connection.socket.recv(most)
+        connection.decoder.feed(data)
+        self._use(connection)
+        return len(data)
 
     async def _answer(self, connection: _Connection) -> None:
+        record, room = connection.records.popleft()
         try:
-            reply = marked(await self._dispatcher.answer_untrusted(connection.records.popleft(), connection.peer))
-        except Garbage as error:
+            try:
+                reply = marked(await self._dispatcher.answer_untrusted(record, connection.peer, connection.admitted))
+            finally:
+                self._running.release()
+            del record
+            if room > len(reply):
+                connection.room.give(room - len(reply))
+                room = len(reply)
+            await self._send(connection, memoryview(reply))
+        except (Garbage, _Stalled) as error:
             self._drop(connection, str(error))
-            return
-        finally:
-            self._running.release()
-        self._count(connection, len(reply))
-        await _acquire(connection.sending)
-        try:
-            await _send(connection.socket, memoryview(reply))
         except (OSError, trio.ClosedResourceError):
             self._drop(connection)
         finally:
-            connection.sending.release()
             connection.slots.release()
-            self._count(connection, -len(reply))
+            if room:
+                connection.room.give(room)
 
-    def _count(self, connection: _Connection, change: int) -> None:
-        if connection in self._open:
-            connection.buffered += change
-            self.buffered += change
-        while self.buffered > self._bounds.buffered_bytes:
-            fullest = max(self._of_heaviest(lambda one: one.buffered), key=lambda one: one.buffered)
-            self._drop(fullest, "it reads or sends too slowly, and memory is short")
+    async def _send(self, connection: _Connection, data: memoryview) -> None:
+        await _acquire(connection.sending)
+        try:
+            transfer = _Transfer(connection, self._bounds.stalled_s)
+            while data and connection.is_open:
+                try:
+                    count = connection.socket.send(data)
+                except BlockingIOError:
+                    await transfer.wait(trio.lowlevel.wait_writable)
+                    continue
+                data = data[count:]
+                transfer.moved += count
+                self._use(connection)
+        finally:
+            connection.sending.release()
 
-    def _by_address(self, weight: Callable[[_Connection], int]) -> Counter[Address]:
-        sums: Counter[Address] = Counter()
-        for connection in self._open:
-            sums[connection.peer.address] += weight(connection)
-        return sums
+    def _crowd_of(self, connection: _Connection) -> Crowd[Address, _Connection]:
+        return self._clients if connection.admitted else self._strangers
 
-    def _of_heaviest(self, weight: Callable[[_Connection], int]) -> list[_Connection]:
-        address, _ = self._by_address(weight).most_common(1)[0]
-        return [connection for connection in self._open if connection.peer.address == address]
-
-    def _drop_idlest(self) -> None:
-        self._drop(min(self._of_heaviest(lambda _: 1), key=lambda one: one.used), "too many connections")
+    def _use(self, connection: _Connection) -> None:
+        if connection.is_open:
+            self._crowd_of(connection).use(connection.peer.address, connection)
 
     def _drop(self, connection: _Connection, why: str = "") -> None:
-        if connection in self._open:
-            self._open.remove(connection)
-            self.buffered -= connection.buffered
+        if connection.is_open:
+            connection.is_open = False
+            self._crowd_of(connection).remove(connection.peer.address, connection)
+            connection.source.calls -= connection.calls
             connection.scope.cancel()
             if why:
                 log.warning("a connection from %s is closed: %s", connection.peer.address, why)
-
-
-def address_of(host: str) -> Address:
-    """The address that a socket tells; an IPv4 client of an IPv6 socket has its own."""
-    address = ipaddress.ip_address(host.partition("%")[0])
-    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
 
 
 async def _acquire(what: trio.Semaphore | trio.StrictFIFOLock) -> None:
@@ -199,18 +310,3 @@ async def _acquire(what: trio.Semaphore | trio.StrictFIFOLock) -> None:
         what.acquire_nowait()
     except trio.WouldBlock:
         await what.acquire()
-
-
-async def _receive(sock: socket.socket) -> bytes:
-    while True:
-        await trio.lowlevel.wait_readable(sock)
-        with contextlib.suppress(BlockingIOError):
-            return sock.recv(_READ_BYTES)
-
-
-async def _send(sock: socket.socket, data: memoryview) -> None:
-    while data:
-        try:
-            data = data[sock.send(data) :]
-        except BlockingIOError:
-            await trio.lowlevel.wait_writable(sock)

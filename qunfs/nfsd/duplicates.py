@@ -14,6 +14,8 @@ KEPT: Final = 16_384
 """Replies, of about 300 bytes each."""
 _KEPT_S: Final = KEPT_NS / 1e9
 
+_Key = tuple[bytes, bool, int | None]
+
 
 def tag_of(call: RpcCall) -> bytes:
     """The same for a call and its repetitions, before its arguments are read.  Not the port: NAT changes that."""
@@ -25,12 +27,12 @@ class Duplicates:
     """Recent replies, and the calls that are running."""
 
     def __init__(self) -> None:
-        self._running: dict[tuple[bytes, bool], trio.Event] = {}
-        self._replies: OrderedDict[tuple[bytes, bool], tuple[float, bytes]] = OrderedDict()
+        self._running: dict[_Key, trio.Event] = {}
+        self._replies: OrderedDict[_Key, tuple[float, bytes]] = OrderedDict()
 
     async def once(self, procedure: Procedure, call: RpcCall) -> bytes:
         """Run a procedure, unless the same call is running or has been answered.  An exception is no answer."""
-        key = (tag_of(call), call.peer.is_privileged)  # a reply is not for those whom a secure export keeps out
+        key = (tag_of(call), call.peer.is_privileged, call.peer.uid)  # a reply is not for those with fewer rights
         while key in self._running:
             await self._running[key].wait()
         known = self._replies.get(key)

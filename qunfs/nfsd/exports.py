@@ -6,17 +6,19 @@ import ipaddress
 import os
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
-DEFAULT: Final = "/ localhost(rw,no_root_squash,insecure)"
+DEFAULT: Final = "/ localhost(rw,no_root_squash)"
+"""The nearest that a line comes to :func:`default_exports`."""
 NOBODY: Final = 65534
 PATH_BYTES_MAX: Final = 1024
 """MNTPATHLEN of RFC 1813."""
@@ -59,14 +61,22 @@ class Export:
     manage_gids: bool = False
     anonuid: int = NOBODY
     anongid: int = NOBODY
+    private_to: Credentials | None = None
+    """If set, only root and this user of the server's machine are served, and the user can act as nobody else."""
+    client: str = field(default="", compare=False)
+    """The network as it was written."""
 
 
 class Exports:
     """All exports of a server."""
 
     def __init__(self, exports: Iterable[Export]) -> None:
+        self.given: Final = list(exports)
+        owners = [export.private_to.uid for export in self.given if export.private_to is not None]
+        self.users: Final = frozenset([0, *owners] if owners else [])
+        """If there are any, nobody else is served."""
         self.by_path: Final[dict[bytes, list[Export]]] = {}
-        for export in sorted(exports, key=lambda one: -one.network.prefixlen):
+        for export in sorted(self.given, key=lambda one: -one.network.prefixlen):
             self.by_path.setdefault(export.path, []).append(export)
 
     def find(self, path: bytes, address: Address) -> Export | None:
@@ -81,11 +91,16 @@ class Exports:
 
     def read_only(self) -> "Exports":
         """For a server that the replicas let change nothing: they would hear of a WRITE only when it is done."""
-        return Exports(replace(export, writable=False) for same in self.by_path.values() for export in same)
+        return Exports(replace(export, writable=False) for export in self.given)
 
     def admits(self, address: Address) -> bool:
         """Whether anything is exported to an address."""
         return any(self.find(path, address) for path in self.by_path)
+
+
+def default_exports(own: Credentials) -> list[Export]:
+    """Everything, for root and for the user who runs the server."""
+    return [replace(export, secure=False, private_to=own) for export in parse_line(DEFAULT)]
 
 
 def names_in(path: bytes) -> list[bytes]:
@@ -156,7 +171,7 @@ def _exports_of(text: str, *clients: str) -> Iterator[Export]:
             raise ValueError(f"{client[:80]!r}: write CLIENT(OPTION,OPTION) without blanks, such as 192.0.2.0/24(rw)")
         options = _options(found[2] or "")
         for network in _NAMED.get(found[1], (found[1],)):
-            yield Export(joined(names), _network(network), **options)
+            yield Export(joined(names), _network(network), client=found[1], **options)
 
 
 def _network(text: str) -> Network:

@@ -9,6 +9,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.exports import PATH_BYTES_MAX, joined, names_in
+from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import AUTH_SYS, Address, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import linked, opaque, uint, uints
@@ -22,6 +23,9 @@ MOUNT_V3: Final = 3
 LISTED_MAX: Final = 256
 """Mounts that DUMP tells.  The list is only a hint, since clients need not say when they unmount."""
 
+_MNT: Final = 1
+_DUMP: Final = 2
+_EXPORT: Final = 5
 _MOUNTSTAT3: Final = (
     nfsstat3.NFS3ERR_NOENT,
     nfsstat3.NFS3ERR_ACCES,
@@ -38,7 +42,9 @@ class Mounts:
         self._service, self._access, self._own = service, access, own
         self._listed: dict[tuple[Address, bytes], None] = {}
         procedures = (self._mnt, self._dump, self._umnt, self._umntall, self._export)
-        self.program: Final = Program(MOUNT_PROGRAM, MOUNT_V3, dict(enumerate(procedures, 1)))
+        lists = dict.fromkeys((_DUMP, _EXPORT), lambda _: DATA_BYTES_MAX)
+        refusals = {_MNT: uint(nfsstat3.NFS3ERR_ACCES)}
+        self.program: Final = Program(MOUNT_PROGRAM, MOUNT_V3, dict(enumerate(procedures, 1)), lists, refusals)
 
     async def root_of(self, path: bytes) -> int:
         """The directory at an exported path.  Raises StatusError."""

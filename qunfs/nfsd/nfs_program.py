@@ -1,5 +1,6 @@
 """The NFS program, version 3: its table of procedures."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -10,15 +11,34 @@ from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.hints import Hints
 from qunfs.nfsd.nfs_queries import Queries
 from qunfs.nfsd.nfs_updates import Updates
+from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
-from qunfs.nfsd.xdr import FALSE, uint
+from qunfs.nfsd.structures import TEXT_BYTES_MAX, read_handle
+from qunfs.nfsd.xdr import FALSE, Reader, uint
 
 NFS_PROGRAM: Final = 100003
 NFS_V3: Final = 3
 
 _NO_ATTRIBUTES: Final = FALSE
 _NO_WCC: Final = FALSE + FALSE
+_AROUND_DATA_BYTES: Final = 256
+"""A reply's header and attributes."""
+
+
+def _counted(skipped: int, arguments: Reader) -> int:
+    """For a procedure whose last argument is a count, so many bytes after its handle."""
+    read_handle(arguments)
+    arguments.fixed(skipped)
+    return min(arguments.uint(), DATA_BYTES_MAX) + _AROUND_DATA_BYTES
+
+
+_LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
+    5: lambda _: TEXT_BYTES_MAX,  # READLINK
+    6: partial(_counted, 8),  # READ
+    16: partial(_counted, 16),  # READDIR
+    17: partial(_counted, 20),  # READDIRPLUS
+}
 
 
 def nfs_program(service: MetadataService, access: Access, data: FileData) -> Program:
@@ -48,7 +68,8 @@ def nfs_program(service: MetadataService, access: Access, data: FileData) -> Pro
         (queries.pathconf, _NO_ATTRIBUTES),
         (updates.commit, _NO_WCC),
     ]
-    return Program(NFS_PROGRAM, NFS_V3, {number: partial(_guarded, *row) for number, row in enumerate(table, 1)})
+    procedures = {number: partial(_guarded, *row) for number, row in enumerate(table, 1)}
+    return Program(NFS_PROGRAM, NFS_V3, procedures, _LONG_REPLIES)
 
 
 async def _guarded(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:

@@ -30,6 +30,25 @@ class RecordDecoder:
         """Bytes that have been fed and not taken."""
         return len(self._stream) + len(self._record)
 
+    @property
+    def head(self) -> bytes:
+        """What has come of a record that could not be taken."""
+        return bytes(self._record + self._stream[UNIT:])
+
+    @property
+    def announced(self) -> int:
+        """How long that record is at most."""
+        header = self._header()
+        return len(self._record) + (header & ~_LAST) if header & _LAST else RECORD_BYTES_MAX
+
+    @property
+    def missing(self) -> int:
+        """Bytes of it that are certain to come yet."""
+        return UNIT + (self._header() & ~_LAST) - len(self._stream)
+
+    def _header(self) -> int:
+        return int.from_bytes(self._stream[:UNIT]) if len(self._stream) >= UNIT else 0
+
     def feed(self, data: bytes) -> None:
         """Add what has come."""
         self._stream += data

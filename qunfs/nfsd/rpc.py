@@ -1,9 +1,11 @@
 """ONC RPC (RFC 5531): from a call's bytes to its procedure, and from the result to a reply's bytes."""
 
 import logging
+import struct
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from enum import IntEnum
 from ipaddress import IPv4Address, IPv6Address
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from qunfs.nfsd.xdr import Garbage, Reader, uints
@@ -21,10 +23,13 @@ _MSG_DENIED: Final = 1
 _RPC_MISMATCH: Final = 0
 _AUTH_ERROR: Final = 1
 _AUTH_BADCRED: Final = 1
+_AUTH_TOOWEAK: Final = 5
 _AUTH_BYTES_MAX: Final = 400
 _MACHINE_BYTES_MAX: Final = 255
 _GROUPS_MAX: Final = 16
 _PRIVILEGED_PORTS: Final = 1024
+_CALLED: Final = struct.Struct(">12x3I")
+"""Program, version and procedure in a call's header."""
 
 Address = IPv4Address | IPv6Address
 
@@ -45,6 +50,8 @@ class Peer(NamedTuple):
 
     address: Address
     port: int
+    uid: int | None = None
+    """The user of this machine who calls, where only some are served."""
 
     @property
     def is_privileged(self) -> bool:
@@ -75,6 +82,10 @@ class Program(NamedTuple):
     number: int
     version: int
     procedures: Mapping[int, Procedure]
+    long_replies: Mapping[int, Callable[[Reader], int]] = MappingProxyType({})
+    """For procedures that may answer with more than a few hundred bytes: how many, going by their arguments."""
+    refusals: Mapping[int, bytes] = MappingProxyType({})
+    """Results for strangers.  Other procedures are denied to them by RPC."""
 
 
 class Dispatcher:
@@ -83,7 +94,23 @@ class Dispatcher:
     def __init__(self, programs: Sequence[Program]) -> None:
         self._programs = {(program.number, program.version): program for program in programs}
 
-    async def answer_untrusted(self, record: bytes, peer: Peer) -> bytes:
+    def reply_bytes_untrusted(self, head: bytes) -> int:
+        """The room for the reply to a message that begins so; none for a short one."""
+        if len(head) < _CALLED.size:
+            return 0
+        number, version, procedure = _CALLED.unpack_from(head)
+        program = self._programs.get((number, version))
+        if program is None or procedure not in program.long_replies:
+            return 0
+        reader = Reader(head[_CALLED.size :])
+        try:
+            skip_verifier(reader)  # a credential has the same form
+            skip_verifier(reader)
+            return program.long_replies[procedure](reader)
+        except Garbage:
+            return 0
+
+    async def answer_untrusted(self, record: bytes, peer: Peer, admitted: bool = True) -> bytes:
         """The reply to a message.  Raises Garbage if that is no call at all."""
         reader = Reader(record)
         xid = reader.uint()
@@ -96,8 +123,17 @@ class Dispatcher:
             machine, credentials = _caller(reader)
         except Garbage:
             return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_BADCRED)
+        if procedure and not admitted:  # NULL tells nothing, and a client that is denied it may not say why
+            return self._refusal(xid, number, version, procedure)
         status, result = await self._run(number, version, RpcCall(peer, xid, procedure, machine, credentials, reader))
         return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, status) + result
+
+    def _refusal(self, xid: int, number: int, version: int, procedure: int) -> bytes:
+        """Linux makes EACCES of it at once."""
+        program = self._programs.get((number, version))
+        if program is None or procedure not in program.refusals:
+            return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_TOOWEAK)
+        return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, accept_stat.SUCCESS) + program.refusals[procedure]
 
     async def _run(self, number: int, version: int, call: RpcCall) -> tuple[accept_stat, bytes]:
         program = self._programs.get((number, version))

@@ -35,7 +35,7 @@ _PORTMAP_REMEDIES: Final = {
     errno.EADDRINUSE: "if that is rpcbind (see: ss -ltunp), use --portmapper register",
     errno.EACCES: "--portmapper serve needs root or CAP_NET_BIND_SERVICE; or start rpcbind and use register",
 }
-_PORTMAP_BOUNDS: Final = Bounds(connections=256, buffered_bytes=1024 * 1024)
+_PORTMAP_BYTES: Final = 1024 * 1024
 
 
 class NfsServer:
@@ -51,11 +51,13 @@ class NfsServer:
         locks: LockManager | None = None,
     ) -> None:
         self._data, self._locks, self._admits = data, locks, access.exports.admits
+        self._users = access.exports.users
+        self._portmap_bounds = Bounds(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
         self.mounts: Final = Mounts(service, access, own)
         self._lock_programs = LockPrograms(service, access, locks).programs if locks else []
         self._programs = [nfs_program(service, access, data), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
-        self.connections: Final = Connections(self.dispatcher, access.exports.admits, bounds)
+        self.connections: Final = Connections(self.dispatcher, self._admits, bounds, self._users)
 
     async def serve(self, listener: socket.socket) -> None:
         """Until cancelled."""
@@ -79,15 +81,15 @@ class NfsServer:
                 else:
                     await nursery.start(keep_registered, entries)
                 task_status.started()
-                await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits)
+                await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits, self._users)
 
     async def _be_portmapper(self, host: str, entries: list[Entry], *, task_status: trio.TaskStatus[None]) -> None:
         dispatcher = Dispatcher(Portmapper(entries, host).programs)
         with listen(host, PORTMAP_PORT) as listener, listen(host, PORTMAP_PORT, socket.SOCK_DGRAM) as datagrams:
             task_status.started()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits)
-                await Connections(dispatcher, self._admits, _PORTMAP_BOUNDS).serve(listener)
+                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits, self._users)
+                await Connections(dispatcher, self._admits, self._portmap_bounds, self._users).serve(listener)
 
 
 def parse_listen(text: str) -> tuple[str, int]:

@@ -1,17 +1,23 @@
 """``qunfs nfs`` as a new user uses and misuses it."""
 
+import contextlib
+import os
 import re
 import signal
 import socket
 
 import pytest
+import trio
 from typer.testing import CliRunner
 
 from qunfs.cli.nfs_process import mount_command
 from qunfs.cli.program import program
 from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
+from tests.nfsd.caller import Caller, ok
 from tests.nfsd.locks.machine import Machine
-from tests.support.programs import eventually
+from tests.nfsd.on_tcp import Link
+from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
+from tests.support.programs import QUNFS, eventually
 
 ANY_PORT = ("--listen", "127.0.0.1:0")
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - nothing listens there
@@ -62,14 +68,14 @@ def test_wrong_usage_is_explained(tmp_path, option, value, advice):
 )
 def test_the_mount_command_suits_address_exports_and_portmapper(lines, host, has_portmapper, expected):
     command = mount_command(Exports([one for line in lines for one in parse_line(line)]), host, 7, has_portmapper)
-    assert command == f"mount -t nfs -o vers=3,{expected.replace('PORTS', 'port=7,mountport=7')} /mnt"
+    assert command == f"mount -t nfs -o vers=3,{expected.replace('PORTS', 'port=7,mountport=7,nosuid,nodev')} /mnt"
 
 
 def test_it_serves_shows_in_status_and_keeps_a_second_one_out(machine):
     with machine.nfs(*ANY_PORT) as server:
-        form = r"mount -t nfs -o vers=3,tcp,port=(\d+),mountport=\1,nolock 127.0.0.1:/ /mnt"
+        form = r"mount -t nfs -o vers=3,tcp,port=(\d+),mountport=\1,nosuid,nodev,nolock 127.0.0.1:/ /mnt"
         port = int(re.fullmatch(form, server.mount_command())[1])
-        server.says("any user of this machine can act as any other")
+        assert "any user of this machine" not in server.log()
         with socket.create_connection(("127.0.0.1", port)):
             assert "--standby" in machine.refusal(*ANY_PORT)
             assert "choose another port" in machine.refusal("--listen", f"localhost:{port}", "--client", "client-2")
@@ -88,6 +94,37 @@ def test_it_warns_of_exports_that_nobody_can_mount(machine):
         server.says("add --listen")
         server.says("export /missing cannot be mounted")
         assert server.end(signal.SIGHUP) == 0
+
+
+def test_it_warns_of_overlaps_and_of_trusting_all_users(machine):
+    with machine.nfs(*ANY_PORT, "--export", "/ 127.0.0.0/8(ro) 127.0.0.0/24(rw,insecure)") as server:
+        server.says("by exports(5) those of 127.0.0.0/8 would")
+        server.says("any user of this machine can act as any other")
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can give a socket to another user")
+async def test_by_default_other_users_are_refused_and_idle_connections_leave_descriptors(machine):
+    command = ("prlimit", "--nofile=128", *QUNFS, "nfs", machine.cluster.directory, "--nodeleg", *ANY_PORT)
+    with machine.running(*command) as server, contextlib.ExitStack() as sockets:
+        port = int(re.search(r"port=(\d+)", server.mount_command())[1])
+        server.says("128 descriptors allow 32 connections")
+
+        async def connect(owner):
+            sock = sockets.enter_context(trio.socket.socket())
+            os.fchown(sock.fileno(), owner, -1)
+            await sock.connect(("127.0.0.1", port))
+            return Link(sock, Caller(None))
+
+        assert (await (await connect(1234)).call("mnt", b"/")).status == "ACCES"
+        root = await connect(0)
+        top = ok(await root.call("mnt", b"/")).handle
+        file = ok(await root.call("create", top, b"f", (GUARDED, {}))).handle
+        ok(await root.call("write", file, 0, 2, FILE_SYNC, b"hi"))
+        for number in range(300):
+            assert await (await connect(1234 * (number % 2))).is_served()
+            assert await root.is_served()
+        assert ok(await root.call("read", file, 0, 2)).data == b"hi"
+        assert "no connection can be taken" not in server.log()
 
 
 def test_what_is_missing_is_named(tmp_path):

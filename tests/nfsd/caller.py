@@ -11,6 +11,7 @@ from qunfs.nfsd.rpc import Peer
 from tests.nfsd.rfc1813 import BYTES, FILE_SYNC, GUARDED, PROCEDURES, UNSTABLE, words
 
 SUCCESS = words(1, 0, 0, 0, 0)
+DENIED = words(1, 1, 1, 5)
 GARBAGE_ARGS = words(1, 0, 0, 0, 4)
 """What follows a reply's xid."""
 

@@ -15,7 +15,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfsd import nfs_updates
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.connections import DEFAULT_BOUNDS
-from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
+from qunfs.nfsd.exports import Exports, parse_line
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.server import NfsServer
 from qunfs.objects import REGISTRY
@@ -24,6 +24,8 @@ from qunfs.protocol.model.operation import Credentials
 from tests.nfsd.caller import Caller
 from tests.nfsd.rfc1813 import FIFO, FILE_SYNC, GUARDED
 from tests.support.local_qu import LocalQu
+
+OPEN = "/ localhost(rw,no_root_squash,insecure)"
 
 
 def exports_of(*lines):
@@ -86,7 +88,7 @@ class Site:
     def start(self, *lines, exports=None, core=None, folder=None, key=b"k" * 32, bounds=DEFAULT_BOUNDS):
         """The superuser at one more server."""
         number = 10 + len(self.servers)
-        access = Access(exports or exports_of(*lines or [DEFAULT]), key)
+        access = Access(exports or exports_of(*lines or [OPEN]), key)
         core, folder = core or self.core.other_client(number), folder or self._folder / str(number)
         self.servers.append(Server(core, number, folder, access, bounds))
         return Caller(self.servers[-1])

@@ -12,87 +12,15 @@ import trio
 import trio.testing
 
 from qunfs.nfsd.connections import Bounds, address_of
+from qunfs.nfsd.crowd import Crowd
+from qunfs.nfsd.file_data import UNSTABLE_FILES_MAX
+from qunfs.nfsd.room import Room
 from tests.nfsd.caller import SUCCESS, ok, result_in
-from tests.nfsd.in_process import nfs, site, top
+from tests.nfsd.in_process import nfs, site, together, top
+from tests.nfsd.on_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
 from tests.nfsd.rfc1813 import UNSTABLE, words
 
 __all__ = ["nfs", "site", "top"]
-
-PATIENCE_S = 120
-LARGEST = 512 * 1024
-
-
-def record(message):
-    return words(1 << 31 | len(message)) + message
-
-
-async def until(is_so):
-    while not is_so():  # noqa: ASYNC110 - the server has no events for tests
-        await trio.sleep(0.002)
-    await trio.testing.wait_all_tasks_blocked()
-
-
-class Link:
-    def __init__(self, sock, caller):
-        self.stream, self._caller = trio.SocketStream(sock), caller
-
-    async def ask(self, *call, times=1):
-        await self.stream.send_all(b"".join(record(self._caller.message(*call)) for _ in range(times)))
-
-    async def _take(self, length):
-        data = bytearray()
-        while len(data) < length:
-            more = await self.stream.receive_some(length - len(data))
-            if not more:
-                raise trio.BrokenResourceError
-            data += more
-        return bytes(data)
-
-    async def reply(self):
-        is_last, length = divmod(int.from_bytes(await self._take(4)), 1 << 31)
-        assert is_last
-        return await self._take(length)
-
-    async def is_served(self):
-        try:
-            await self.ask("null")
-            return (await self.reply())[4:] == SUCCESS
-        except trio.BrokenResourceError:
-            return False
-
-
-@contextlib.asynccontextmanager
-async def listening(caller):
-    """Serve on a free port; a function that connects to it.  Nothing may be left when all clients have gone."""
-    connections = caller.server.connections
-
-    async def connect(source="127.0.0.1"):
-        sock = sockets.enter_context(trio.socket.socket())
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
-        await sock.bind((source, 0))
-        await sock.connect(listener.getsockname())
-        return Link(sock, caller)
-
-    with socket.create_server(("127.0.0.1", 0), backlog=1024) as listener, trio.fail_after(PATIENCE_S):
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 17)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(caller.server.serve, listener)
-            with contextlib.ExitStack() as sockets:
-                yield connect
-            await until(lambda: not connections.clients())
-            assert connections.buffered == 0
-            nursery.cancel_scope.cancel()
-
-
-def calls_at(caller):
-    return sum(client["calls"] for client in caller.server.connections.clients())
-
-
-def held(hooks, calls=1):
-    """The replicas answer the next calls when this event is set."""
-    event = trio.Event()
-    hooks += [event.wait] * calls
-    return event
 
 
 async def test_the_largest_write_in_fragments(site, nfs, top):
@@ -147,15 +75,22 @@ async def test_a_call_outlives_its_connection(nfs, top):
         ok(result_in(await link.reply(), "mkdir"))
 
 
-async def test_garbage_and_strangers_lose_only_their_own_connection(site):
-    async with listening(site.start("/ 127.0.0.1", bounds=Bounds(calls=1))) as connect:
+async def test_a_call_that_is_cut_off_leaves_nothing(nfs):
+    async with listening(nfs) as connect:
+        link = await connect()
+        await link.stream.send_all(record(bytes(LARGEST))[:10_000])
+        await link.stream.send_eof()
+        assert await link.stream.receive_some() == b""
+
+
+async def test_garbage_loses_only_its_own_connection(site):
+    async with listening(site.start(bounds=Bounds(calls=1))) as connect:
         good = await connect()
         for garbage in (b"GET / HTTP/1.1\r\n", record(b""), record(words(9) + SUCCESS), bytes(20_000)):
             link = await connect()
             await link.stream.send_all(garbage)
             with pytest.raises(trio.BrokenResourceError):
                 await link.reply()
-        assert not await (await connect("127.0.0.2")).is_served()
         assert await good.is_served()
 
 
@@ -172,29 +107,100 @@ async def test_a_slow_reader_holds_up_nobody_and_misses_nothing(site, top):
             assert result_in(await slow.reply(), "read").data == bytes(LARGEST)
 
 
-async def test_unread_replies_are_bounded(site, top, caplog):
-    nfs = site.start(bounds=Bounds(buffered_bytes=4 * LARGEST))
+async def test_readers_wait_for_room_and_lose_nothing(site, top):
+    nfs = site.start(bounds=Bounds(buffered_bytes=5 * LARGEST, stalled_s=PATIENCE_S))
+    file, connections = await nfs.file(top, size=LARGEST), nfs.server.connections
+
+    async def read(link):
+        for _ in range(4):
+            assert result_in(await link.reply(), "read").data == bytes(LARGEST)
+            assert connections.buffered <= 5 * LARGEST
+
+    async with listening(nfs) as connect:
+        links = [await connect(f"127.0.0.{1 + number % 3}") for number in range(9)]
+        for link in links:
+            await link.ask("read", file, 0, LARGEST, times=4)
+        await until(lambda: connections.buffered > 4 * LARGEST)
+        short = await connect()
+        await short.ask("getattr", file)
+        ok(result_in(await short.reply(), "getattr"))
+        await together(*map(read, links))
+
+
+async def test_running_writes_count_and_further_ones_stay_unread(site, top):
+    nfs = site.start(bounds=Bounds(buffered_bytes=9 * LARGEST, stalled_s=PATIENCE_S))
+    file = await nfs.file(top)
+
+    async def write(link):
+        await link.ask("write", file, 0, LARGEST, UNSTABLE, bytes(LARGEST))
+        ok(result_in(await link.reply(), "write"))
+
+    async with listening(nfs) as connect, trio.open_nursery() as nursery:
+        answer = held(nfs.server.core.before_query, 20)
+        for number in range(20):
+            nursery.start_soon(write, await connect(f"127.0.0.{1 + number}"))
+        await until(lambda: calls_at(nfs) >= 4)
+        assert calls_at(nfs) == 4
+        answer.set()
+
+
+@pytest.mark.parametrize(("connections", "running"), [(1, 3), (40, 63)])
+async def test_a_connection_and_an_address_get_only_their_share_of_room(site, top, connections, running):
+    nfs = site.start(bounds=Bounds(buffered_bytes=128 * 10_000))
+    file = await nfs.file(top)
+    async with listening(nfs) as connect:
+        answer = held(nfs.server.core.before_query, running)
+        for _ in range(connections):
+            await (await connect()).ask("read", file, 0, 9_800, times=8)
+        await until(lambda: calls_at(nfs) >= running)
+        assert calls_at(nfs) == running
+        other = await connect("127.0.0.2")
+        await other.ask("read", file, 0, 9_800)
+        ok(result_in(await other.reply(), "read"))
+        answer.set()
+
+
+@pytest.mark.parametrize("call", [("readlink",), ("readdir", 0, 0, 5000), ("readdirplus", 0, 0, 10, 5000)])
+def test_other_long_replies_get_room_too(nfs, call):
+    message, room_for = nfs.message(call[0], b"handle", *call[1:]), nfs.server.dispatcher.reply_bytes_untrusted
+    assert 5000 < room_for(message) < 10_000
+    assert all(room_for(message[:cut]) < 10_000 for cut in range(len(message)))
+
+
+@pytest.mark.parametrize("stops", ["reading", "sending"])
+async def test_who_stops_is_dropped_only_when_another_waits_for_the_room(site, top, caplog, stops):
+    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST, stalled_s=0.02))
     file = await nfs.file(top, size=LARGEST)
     async with listening(nfs) as connect:
-        modest, greedy = await connect(), await connect()
-        await greedy.ask("read", file, 0, LARGEST, times=64)
-        await until(lambda: "memory is short" in caplog.text)
-        assert await modest.is_served()
-        assert nfs.server.connections.buffered == 0
+        stalled, other = await connect(), await connect("127.0.0.2")
+        if stops == "reading":
+            await stalled.ask("read", file, 0, LARGEST, times=8)
+        else:
+            await stalled.stream.send_all(record(bytes(LARGEST))[:10_000])
+        await until(lambda: nfs.server.connections.buffered)
+        await trio.sleep(0.1)
+        assert "is closed" not in caplog.text
+        await other.ask("read", file, 0, 10)
+        ok(result_in(await other.reply(), "read"))
+        assert "127.0.0.1 is closed: it has all but stopped" in caplog.text
 
 
-async def test_incomplete_calls_cost_the_address_with_the_most(site, caplog):
-    nfs = site.start(bounds=Bounds(buffered_bytes=10_000))
-    message = record(nfs.message("null") + bytes(4500))
+@pytest.mark.parametrize(("step", "is_kept"), [(40_000, True), (100, False)])
+async def test_a_slow_sender_keeps_its_room_and_a_trickling_one_does_not(site, top, mock_clock, step, is_kept):
+    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST))
+    file, message = await nfs.file(top), record(nfs.message("null") + bytes(LARGEST))
     async with listening(nfs) as connect:
-        modest = await connect()
-        await modest.stream.send_all(message[:4000])
-        for _ in range(7):
-            await (await connect("127.0.0.2")).stream.send_all(message[:1000])
-        await until(lambda: "memory is short" in caplog.text)
-        assert nfs.server.connections.buffered == 10_000
-        await modest.stream.send_all(message[4000:])
-        assert (await modest.reply())[4:] == SUCCESS
+        slow, other = await connect(), await connect("127.0.0.2")
+        await slow.stream.send_all(message[:10_000])
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        await other.ask("read", file, 0, 10)
+        with contextlib.suppress(trio.BrokenResourceError):
+            for start in range(10_000, 10_000 + 4 * step, step):
+                await slow.stream.send_all(message[start : start + step])
+                await trio.testing.wait_all_tasks_blocked(0.01)
+                mock_clock.jump(6)
+        mock_clock.rate = 1
+        assert len(nfs.server.connections.clients()) == 1 + is_kept
 
 
 async def test_idle_connections_hold_nothing_of_their_last_call(nfs):
@@ -252,6 +258,57 @@ async def test_a_thousand_connections(nfs, top, descriptors):
         for link in links:
             ok(result_in(await link.reply(), "getattr"))
         assert nfs.server.connections.clients() == [{"address": "127.0.0.1", "connections": 1000, "calls": 1000}]
+
+
+@pytest.mark.parametrize("limit", [1024, 2048, 2800, 4096, 6144, 1 << 19])
+def test_connections_leave_descriptors_for_every_call_and_unstable_file(limit):
+    bounds = Bounds().within(limit)
+    assert bounds.connections + 2 * bounds.few + bounds.calls + UNSTABLE_FILES_MAX + 128 <= limit
+    assert (bounds == Bounds()) == (limit >= 6144)
+
+
+def test_the_idlest_is_found_without_a_look_at_the_others():
+    looks = []
+
+    class Watched(int):
+        def __hash__(self):
+            looks.append(self)
+            return int(self)
+
+    def cost(size, groups):
+        crowd = Crowd()
+        for number in range(size):
+            crowd.add(Watched(number % groups), Watched(number))
+        looks.clear()
+        assert crowd.idlest() == 0
+        crowd.remove(Watched(0), Watched(0))
+        crowd.add(Watched(0), Watched(size))
+        return len(looks)
+
+    assert (cost(4000, 1), cost(4000, 4000)) == (cost(4, 1), cost(4, 4))
+
+
+async def test_room_is_given_in_order_and_none_is_lost_by_giving_up():
+    whole, got = Room(10), []
+    await whole.take(8)
+
+    async def take(count, task_status):
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            await Room(10, whole).take(count)
+            got.append(count)
+
+    async with trio.open_nursery() as nursery:
+        scopes = []
+        for count in (9, 1, 7):
+            scopes.append(await nursery.start(take, count))
+            await trio.testing.wait_all_tasks_blocked()
+        assert got == []
+        scopes[0].cancel()
+        await trio.testing.wait_all_tasks_blocked()
+        scopes[2].cancel()
+        whole.give(8)  # which is its turn
+    assert (got, whole.held) == ([1], 1)
 
 
 def test_addresses_as_an_ipv6_socket_tells_them():

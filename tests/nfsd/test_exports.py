@@ -6,6 +6,7 @@ import pytest
 
 from qunfs.nfsd.exports import parse_line, read_file
 from qunfs.nfsd.handles import load_key
+from qunfs.nfsd.overlaps import surprises
 from qunfs.protocol.model.errors import LocalError
 from tests.nfsd.in_process import exports_of
 
@@ -67,6 +68,26 @@ def test_the_innermost_path_and_the_smallest_network_count():
     exports = exports_of("/ *(anonuid=1) 192.0.2.0/24(anonuid=2) *(anonuid=9)", "/a 192.0.2.7(anonuid=3)")
     cases = [(b"/a", "2001:db8::1"), (b"/a", "192.0.2.8"), (b"/ab", "192.0.2.7"), (b"/a/b", "192.0.2.7")]
     assert [exports.above(path, ip_address(address)).anonuid for path, address in cases] == [1, 2, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("clients", "here", "there"),
+    [
+        ("10.0.0.0/8(ro) 10.1.0.0/16(rw)", "10.1.0.0/16", "10.0.0.0/8"),
+        ("10.0.0.0/8(ro) 10.0.0.1/32(rw)", "10.0.0.1/32", "10.0.0.0/8"),
+        ("2001:db8::/32(rw) 2001:db8::/64(rw,all_squash)", "2001:db8::/64", "2001:db8::/32"),
+        ("*(rw) 0.0.0.0/0(ro)", "*", "0.0.0.0/0"),
+        ("127.0.0.0/24(rw) localhost(ro)", "127.0.0.0/24", "localhost"),
+        ("10.1.0.0/16(rw) 10.0.0.0/8(ro)", None, None),
+        ("10.0.0.0/8(rw) 10.1.0.0/16(rw) 11.0.0.0/16(ro)", None, None),
+        ("*(ro) 10.0.0.0/8(rw) 10.0.0.1(ro,insecure) localhost(rw) 127.0.0.2(ro)", None, None),
+    ],
+)
+def test_overlaps_that_the_kernels_server_decides_otherwise_are_named(clients, here, there):
+    lines = ["/other 10.0.0.0/7(all_squash)", *(f"/a {client}" for client in clients.split())]
+    told = surprises(exports_of(*lines).given)
+    assert len(told) == bool(here)
+    assert all(f"options of {here} count, but by exports(5) those of {there} would" in line for line in told)
 
 
 def test_the_key_is_made_once_and_can_be_copied_by_hand(tmp_path):

@@ -1,13 +1,17 @@
 """``--portmapper``, judged by Debian's rpcinfo and rpcbind."""
 
+import os
 import signal
+import socket
 from dataclasses import replace
 
 import pytest
 
+from qunfs.nfsd.records import marked
 from qunfs.nfsd.xdr import uints
+from tests.nfsd.caller import DENIED
 from tests.nfsd.guest_image import UNPACKED, find
-from tests.nfsd.locks.client import GRANTED, NLM, PORTMAP, Client
+from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 from tests.nfsd.locks.machine import machine_apart
 from tests.support.namespaces import with_own_mounts
 from tests.support.programs import eventually
@@ -64,6 +68,25 @@ def test_it_is_the_portmapper(machine):
         assert registered(machine) == SERVED
         for transport in ("tcp", "udp"):
             assert "version 4 ready" in rpcinfo(machine, "-T", transport, "127.0.0.1", "100021")
+
+
+def test_other_users_get_nothing_on_any_port(machine):
+    def reply(port, kind, program):
+        with socket.socket(type=kind) as sock:
+            os.fchown(sock.fileno(), 1234, -1)
+            sock.settimeout(PATIENCE_S)
+            sock.connect(("127.0.0.1", port))
+            call = uints(1, 0, 2, *program, 1, 0, 0, 0, 0)
+            sock.send(marked(call) if kind == socket.SOCK_STREAM else call)
+            return sock.recv(100)
+
+    async def replies():
+        places = [(111, PORTMAP), (2049, NLM), (2049, NSM)]
+        return [reply(port, kind, one) for port, one in places for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
+
+    with machine.nfs("--portmapper", "serve") as server:
+        server.mount_command()
+        assert {one[-16:] for one in machine.ask(replies)} == {DENIED}
 
 
 def test_over_ipv6_clients_find_it_and_it_finds_them(machine, tmp_path):

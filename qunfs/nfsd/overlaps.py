@@ -1,0 +1,55 @@
+"""Where exports overlap, and exports(5) would take another one than this server does.
+
+Here the smallest network counts.  There a single host goes before networks, networks before ``*``, and of one kind
+the first counts.
+"""
+
+import ipaddress
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from qunfs.nfsd.exports import Export, Network
+
+_LOCALHOST: Final = ipaddress.ip_network("127.0.0.1")
+
+_Key = tuple[bytes, int, int, int]
+"""A path, and a network's version, length and leading bits."""
+
+
+def surprises(exports: Sequence[Export]) -> list[str]:
+    """A line for each pair of clients between which that makes a difference."""
+    here: dict[_Key, Export] = {}
+    there: dict[_Key, tuple[int, int]] = {}
+    for place, export in enumerate(exports):
+        here.setdefault(next(_outwards(export.path, export.network)), export)
+        key, rank = next(_outwards(export.path, _network_there(export))), (_kind(export), place)
+        there[key] = min(there.get(key, rank), rank)
+    lines = {}
+    for export in exports:
+        keys = list(_outwards(export.path, _network_there(export)))
+        ours = next(here[key] for key in keys if key in here)
+        theirs = exports[min(there[key] for key in keys if key in there)[1]]
+        if replace(ours, network=theirs.network) != theirs:
+            lines[ours.path, ours.client, theirs.client] = (
+                f"export {os.fsdecode(ours.path)}: where {ours.client} and {theirs.client} overlap, the options of "
+                f"{ours.client} count, but by exports(5) those of {theirs.client} would; "
+                "remove one, or name smaller networks first and single hosts without a /"
+            )
+    return list(lines.values())
+
+
+def _kind(export: Export) -> int:
+    return 2 if export.client == "*" else 1 if "/" in export.client else 0
+
+
+def _network_there(export: Export) -> Network:
+    return _LOCALHOST if (export.client, export.network.version) == ("localhost", 4) else export.network
+
+
+def _outwards(path: bytes, network: Network) -> Iterator[_Key]:
+    """A network, and all that it lies in."""
+    bits = int(network.network_address)
+    for length in range(network.prefixlen, -1, -1):
+        yield path, network.version, length, bits >> network.max_prefixlen - length
