@@ -23,9 +23,11 @@ from qunfs.cli.mount_reports import Announcer
 from qunfs.cli.notifying import tell_ready
 from qunfs.cli.output import log_to_standard_error
 from qunfs.cli.throttle import Throttle
+from qunfs.cli.unsent import REFUSED
 from qunfs.cluster import Cluster
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
+from qunfs.fuse_client.belonging import open_folder
 from qunfs.fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
 from qunfs.fuse_client.errors import StatusError
 from qunfs.fuse_client.gathering import gathering
@@ -119,7 +121,7 @@ async def _contents(request: NfsRequest) -> ContentStore:
     has_said = False
     while True:
         try:
-            return ContentStore(request.contents)
+            return open_folder(request.cluster, request.contents)
         except FolderInUse as error:
             if not request.standby:
                 raise LocalError(
@@ -153,7 +155,9 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
                 keep_record,
                 request.cluster,
                 core,
-                lambda: replace(record, nfs_clients=server.connections.clients()),
+                lambda: replace(
+                    record, nfs_clients=server.connections.clients(), statistics={REFUSED: core.holder.sender.refused}
+                ),
                 blocks,
                 request.metrics,
             )

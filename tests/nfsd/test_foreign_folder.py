@@ -1,0 +1,19 @@
+"""The NFS server serves from no contents folder of another cluster."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cli import nfs_process
+from qunfs.fuse_client.belonging import open_folder
+from qunfs.protocol.model.errors import LocalError
+
+
+@pytest.mark.parametrize("standby", [False, True])
+async def test_it_is_refused(tmp_path: Path, standby: bool) -> None:
+    first, second = (cluster.create(tmp_path / name, b=0, clients=1) for name in ("first", "second"))
+    open_folder(first, tmp_path / "folder").close()
+    with pytest.raises(LocalError, match="another cluster"):
+        await nfs_process._contents(SimpleNamespace(cluster=second, contents=tmp_path / "folder", standby=standby))
