@@ -31,12 +31,14 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationG
 log = logging.getLogger("qunfs.client")
 
 REDIAL_FIRST_S: Final = 0.1
-REDIAL_MAX_S: Final = 2.0
+REDIAL_MAX_S: Final = 1.0
+"""Operations are to go on within two seconds of a server's return."""
 WAIT_REPORT_S: Final = 3.0
 """How long operations may wait for servers before the log says so (and again at every tenfold)."""
 _CONNECT_S: Final = 2.0
 """How long a client waits at first for servers that neither take its call nor refuse it."""
-_PUMP_MAX_S: Final = 1.0
+_PUMP_MAX_S: Final = 0.5
+"""The reactor notices a cut, and repeats a call, only when it is polled."""
 _ALONE_MAX_S: Final = 0.02
 """How long a task that is alone may keep trio waiting: more than an operation takes where servers share its cores."""
 _AWAKE_S: Final = 0.0003

@@ -9,6 +9,7 @@ from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
+from qunfs.net.tcp import CUT, is_cut
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
 
@@ -187,6 +188,11 @@ class Connection:
             with contextlib.suppress(OSError):  # it is over anyway
                 self.bytes_out += self._send(self._channel.seal_end())
         self._end(reason)
+
+    def end_if_cut(self) -> None:
+        """Give the connection up if the network does not carry its packets any more."""
+        if not self.local and not self.closed and is_cut(self._socket):
+            self._end(CUT)
 
     def resume(self, payloads: list[bytes]) -> None:
         """Deliver what came right behind the handshake: these payloads and what TLS still holds."""

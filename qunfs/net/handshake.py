@@ -14,6 +14,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
+from qunfs.net import tcp
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
@@ -28,16 +29,6 @@ _PLAIN: Final = b"plain from here on"
 """The last frame that the dialling side of a Unix socket sends through TLS."""
 
 _RECEIVE_BYTES: Final = 16 * 1024
-
-_SOCKET_OPTIONS: Final = (
-    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 15),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-    (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 30_000),
-)
-"""No delay: a flush is a whole message.  A host that vanished is noticed after 30 s, idle or not."""
 
 Address = tuple[socket.AddressFamily, Any]
 """A socket's family and address."""
@@ -74,10 +65,12 @@ class Handshake:
 
     __slots__ = (
         "_addresses",
+        "_called",
         "_channel",
         "_decoder",
         "_owner",
         "_peer",
+        "_second",
         "_socket",
         "_step",
         "deadline",
@@ -100,6 +93,10 @@ class Handshake:
         self._decoder = FrameDecoder(owner.frame_bytes_max)
         self._addresses: list[Address] = []
         self._socket: socket.socket | None = None
+        self._called: Address | None = None
+        """Where it has called and has no answer yet."""
+        self._second: socket.socket | None = None
+        """A later call to that address."""
         self._step: Callable[[socket.socket], None] = self._shake
 
     def accept(self, sock: socket.socket) -> None:
@@ -120,6 +117,17 @@ class Handshake:
         self._addresses = list(addresses)
         self._connect_next("no address")
 
+    def has_begun(self) -> bool:
+        """Whether it has had an address or a socket."""
+        return self.over or self._socket is not None
+
+    def hurry(self) -> None:
+        """It takes long: do not sit out the pauses that TCP makes when packets are lost."""
+        if self._called is not None:
+            self._call_again(self._called)
+        elif self._socket is not None and not self.local and tcp.is_cut(self._socket):
+            self.fail(tcp.CUT)
+
     def fail(self, reason: str) -> None:
         """Give up."""
         if self.over:
@@ -133,30 +141,55 @@ class Handshake:
         self._drop_socket()
         self._step = self._finish_connect
         while self._addresses:
-            family, address = self._addresses.pop(0)
+            address = self._addresses.pop(0)
             try:
-                sock = socket.socket(family, socket.SOCK_STREAM)
+                sock = _call(address)
             except OSError as error:
                 reason = error.strerror or str(error)
                 continue
-            sock.setblocking(False)
-            code = sock.connect_ex(address)
-            if code in (0, errno.EINPROGRESS):
-                self._adopt(sock, RECEIVE_AND_SEND)
-                return
-            sock.close()
-            reason = os.strerror(code)
+            self._adopt(sock, RECEIVE_AND_SEND)
+            self._called = address
+            return
         self.fail(reason)
+
+    def _call_again(self, address: Address) -> None:
+        """The first call stays open beside the latest: the way may only be long."""
+        self._drop_second()
+        try:
+            self._second = _call(address)
+        except OSError:
+            return  # the first one tells why
+        self._owner.watch(self._second.fileno(), RECEIVE_AND_SEND, self._on_second)
+
+    def _on_second(self, events: int) -> None:
+        """The later call is answered first, and takes the place of the other."""
+        second, called = self._second, self._called
+        if second is None:
+            return
+        self._second = None
+        self._owner.unwatch(second.fileno())
+        self._drop_socket()
+        self._adopt(second, RECEIVE_AND_SEND)
+        self._called = called
+        self._on_ready(events)
 
     def _adopt(self, sock: socket.socket, events: int) -> None:
         sock.setblocking(False)
-        for level, option, value in () if self.local else _SOCKET_OPTIONS:
-            sock.setsockopt(level, option, value)
+        if not self.local:
+            tcp.set_up(sock)
         watch = self._owner.watch_caller if self.dialled is None else self._owner.watch
         watch(sock.fileno(), events, self._on_ready)
         self._socket = sock
 
+    def _drop_second(self) -> None:
+        if self._second is not None:
+            self._owner.unwatch(self._second.fileno())
+            self._second.close()
+            self._second = None
+
     def _drop_socket(self) -> None:
+        self._called = None
+        self._drop_second()
         if self._socket is not None:
             self._owner.unwatch(self._socket.fileno())
             self._socket.close()
@@ -183,6 +216,8 @@ class Handshake:
             sock.getpeername()
         except OSError:
             return  # not there yet: the event was for the descriptor's previous use
+        self._called = None
+        self._drop_second()
         self._owner.rewatch(sock.fileno(), RECEIVE)
         self._step = self._shake
         self._advance_untrusted(sock, b"")
@@ -264,6 +299,17 @@ class Handshake:
         connection.file_version = self._channel.version_untrusted()
         self._owner.established(self, connection)
         connection.resume(payloads)
+
+
+def _call(address: Address) -> socket.socket:
+    """A socket that is being connected.  Raises OSError."""
+    sock = socket.socket(address[0], socket.SOCK_STREAM)
+    sock.setblocking(False)
+    code = sock.connect_ex(address[1])
+    if code not in (0, errno.EINPROGRESS):
+        sock.close()
+        raise OSError(code, os.strerror(code))
+    return sock
 
 
 def _why_refused(greeting: bytes) -> str:

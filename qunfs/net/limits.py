@@ -30,7 +30,7 @@ class NetworkLimits:
     """Strangers that may be half-way in; past this the oldest goes, so that a flood cannot lock others out."""
 
     connections_per_peer_max: int = 64
-    """A client's mounts and benchmark processes; dead ones are noticed by TCP within a minute."""
+    """A client's mounts and benchmark processes; dead ones are noticed within seconds."""
 
     accepts_per_wakeup_max: int = 8
     """Calls answered at once: each costs a tenth of a millisecond."""

@@ -39,6 +39,8 @@ _log = logging.getLogger(__name__)
 
 _EVENTS_MAX: Final = 1024
 _BACKLOG: Final = 512
+LOOK_S: Final = 0.4
+"""How often a wake-up looks for what a cut has stalled (:mod:`qunfs.net.tcp`).  Poll once a second at least."""
 
 
 class Handler(Protocol):
@@ -95,6 +97,9 @@ class Reactor:
         self._readers: list[Callable[[], None]] = []
         """Callbacks of ``add_reader`` that this wake-up owes."""
         self._looked_up: SimpleQueue[tuple[Handshake, Sequence[Address], str]] = SimpleQueue()
+        self._addresses: dict[Dialled, Sequence[Address]] = {}
+        """What names stood for the last time: a cut may hold up the name server's answer too."""
+        self._next_look = 0.0
         self._polling = False
         self._closing = self._closed = False
         self._wake_lock = threading.Lock()
@@ -109,7 +114,7 @@ class Reactor:
     # For the user
 
     def fileno(self) -> int:
-        """The epoll descriptor: readable when ``poll`` has something to do (except for time-outs of handshakes)."""
+        """The epoll descriptor: readable when ``poll`` has something to do (except for what is due by time)."""
         return self._epoll.fileno()
 
     def listen(self, host: str, port: int, directory: Path | None = None) -> int:
@@ -181,6 +186,8 @@ class Reactor:
             call_back(self._callbacks, ready)
             if self._handshakes:
                 self._end_late_handshakes()
+            if self._clock() >= self._next_look:
+                self._look_for_cuts()
             if self._new or self._over or self._readers:
                 self._tell()
             elif self.batch:
@@ -356,6 +363,19 @@ class Reactor:
                 break
             handshake.fail(f"no answer within {self.network.handshake_seconds_max:g} s")
 
+    def _look_for_cuts(self) -> None:
+        now = self._clock()
+        self._next_look = now + LOOK_S
+        for connection in list(self._connections):
+            connection.end_if_cut()
+        for handshake in list(self._handshakes):
+            if handshake.deadline - self.network.handshake_seconds_max > now - LOOK_S:
+                break
+            if handshake.has_begun():
+                handshake.hurry()
+            elif handshake.dialled is not None and handshake.dialled in self._addresses:
+                handshake.connect(self._addresses[handshake.dialled])
+
     def _on_callers(self, _events: int) -> None:
         call_back(self._callbacks_of_callers, self._callers.poll(0, self.network.handshake_steps_per_wakeup))
 
@@ -401,7 +421,9 @@ class Reactor:
         with contextlib.suppress(Empty):
             while True:
                 handshake, addresses, reason = self._looked_up.get_nowait()
-                if handshake.over:
+                if addresses and handshake.dialled is not None:
+                    self._addresses[handshake.dialled] = addresses
+                if handshake.has_begun():
                     continue
                 if reason:
                     handshake.fail(reason)

@@ -1,0 +1,24 @@
+"""Packets that vanish on their way to one socket.  It takes no privilege, and touches no other socket."""
+
+import ctypes
+import socket
+import struct
+
+_SO_ATTACH_FILTER, _SO_DETACH_FILTER = 26, 27
+_LOAD_16_BITS, _JUMP_IF_EQUAL, _RETURN = 0x28, 0x15, 0x06
+_DROP, _KEEP = (_RETURN, 0, 0, 0), (_RETURN, 0, 0, 1 << 20)
+
+
+def deafen(sock: socket.socket, *, but_port: int | None = None, only_port: int | None = None) -> None:
+    """Drop what comes to a TCP socket, without a word to the sender; ports are those of the sender."""
+    steps = [_DROP]
+    if only_port is not None:
+        steps = [(_LOAD_16_BITS, 0, 0, 0), (_JUMP_IF_EQUAL, 0, 1, only_port), _DROP, _KEEP]
+    if but_port is not None:
+        steps = [(_LOAD_16_BITS, 0, 0, 0), (_JUMP_IF_EQUAL, 1, 0, but_port), _DROP, _KEEP]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    sock.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program)))
+
+
+def hear(sock: socket.socket) -> None:
+    sock.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
