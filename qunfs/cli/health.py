@@ -12,10 +12,11 @@ import trio
 
 from qunfs import cluster, mounts
 from qunfs.blocks.placing import copies
+from qunfs.cli import links
 from qunfs.cli.asking import ask_all
 from qunfs.cli.disks import is_full
-from qunfs.cli.learners import is_learning
-from qunfs.cli.older import newest, version_of
+from qunfs.cli.learners import STARTING, is_learning, is_starting
+from qunfs.cli.older import forked, newest, version_of
 from qunfs.cli.output import counted, in_words
 from qunfs.cli.probing import probe_blocks, probe_names
 from qunfs.cli.replica_rows import Row, replica_rows
@@ -116,15 +117,19 @@ class _Check:
         return None
 
     def _problems(self, rows: list[Row], liars: set[int]) -> Iterator[str]:
-        latest = newest(self._loaded, rows)
+        latest, forks = newest(self._loaded, rows), forked(self._loaded, rows)
         for row in rows:
             faults = {
                 row["cause"]: row["cause"],
                 "is learning its data from the others": is_learning(row),
+                STARTING: is_starting(row),
+                "serves, but too few others have noted how recent its data is": links.is_unnoted(row),
                 "disk full": is_full(row),
                 "has damaged data": row.get("damaged_objects"),
                 "goes by an older cluster.toml": (version_of(row) or latest) < latest,
+                "goes by a fork of this machine's cluster.toml": row["server"] in forks,
             }
             yield from (f"replica {row['server']}: {text}" for text, is_so in faults.items() if is_so)
+        yield from links.complaints(rows)
         yield from (f"block server {server}: {fault}" for server, fault in self._block_faults.items())
         yield from (f"server {server}: proven to lie" for server in sorted(liars))

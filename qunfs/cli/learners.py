@@ -19,13 +19,19 @@ if TYPE_CHECKING:
 Answers = Sequence[Mapping[str, Any] | None]
 """What each replica says about itself, None for those that say nothing."""
 
+STARTING: Final = "is starting, and waits until enough others have answered it"
 BEGIN_SECONDS_MAX: Final = 5.0
 """So long replicas that have just started may take to hear from each other."""
 
 
 def is_learning(answer: Mapping[str, Any] | None) -> bool:
-    """Whether a replica does not know yet all that it had accepted."""
-    return answer is not None and answer.get("stage") in ("announcing", "learning")
+    """Whether a replica takes over from the others what it has lost."""
+    return answer is not None and answer.get("stage") == "learning"
+
+
+def is_starting(answer: Mapping[str, Any] | None) -> bool:
+    """Whether a replica serves nobody until enough others have answered it; mostly its data is whole."""
+    return answer is not None and "stage" in answer and not is_learning(answer)
 
 
 def is_whole(answer: Mapping[str, Any] | None) -> bool:
@@ -34,8 +40,8 @@ def is_whole(answer: Mapping[str, Any] | None) -> bool:
 
 
 def learning(answers: Answers) -> list[int]:
-    """All of them."""
-    return [server for server, answer in enumerate(answers) if is_learning(answer)]
+    """Those that learn, or may be about to."""
+    return [s for s, answer in enumerate(answers) if answer and answer.get("stage") in ("announcing", "learning")]
 
 
 def faults_left(loaded: "Cluster", usable: int) -> int:
@@ -53,6 +59,8 @@ def progress(server: int, answer: Mapping[str, Any]) -> str:
     """How far such a replica is."""
     from qunfs.objects.ids import part_of_files
 
+    if is_starting(answer):
+        return f"server {server} {STARTING}"
     learnt, part, size = (figure(answer, key) for key in ("objects_learnt", "learnt_part", "synced_bytes"))
     if part >= 1:
         left = int(figure(answer, "objects_unsettled"))
@@ -111,7 +119,9 @@ def require_spare(loaded: "Cluster", fresh: Sequence[int], others: Sequence[int]
         return
     stands = f"and the cluster stands {loaded.t} without data at a time"
     if others:
-        what = "does not answer, or still learns" if len(others) == 1 else "do not answer, or still learn"
+        what = (
+            "does not answer, starts, or still learns" if len(others) == 1 else "do not answer, start, or still learn"
+        )
         raise LocalError(
             f"{servers(fresh)} cannot begin anew now: {servers(others)} {what} anew, {stands}; "
             f"see: qunfs status {shlex.quote(str(loaded.directory))}"

@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.cli.causes import CLOCK, cause_of
+from qunfs.cli.links import unreached_untrusted
 from qunfs.cli.output import counted
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ def replica_rows(
         if answer is None and server.index in why:
             row["reason"] = why[server.index]
         row["cause"] = cause_of(why.get(server.index)) if answer is None else None
+        row["unreached"] = unreached_untrusted((answer or {}).get("unreached"), server.index, loaded.n)
         rows.append({**_sound(answer or {}), **row, "state": silent if answer is None else "running"})
     for index in refusing(rows):
         rows[index]["cause"] = CLOCK
@@ -71,11 +73,11 @@ def faults_left(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> int:
 def what_is_missing(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> str | None:
     """What operations wait for, judged by who answers, whose clock is right and who is whole; None if a quorum is."""
     from qunfs.cli.clocks import refusing
-    from qunfs.cli.learners import is_learning
+    from qunfs.cli.learners import is_whole
     from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of
 
     wrong = refusing(rows)
-    running = [row for row in rows if row["state"] == "running" and not is_learning(row)]
+    running = [row for row in rows if row["state"] == "running" and is_whole(row)]
     answering = mask_of([row["server"] for row in running if row["server"] not in wrong])
     needed = loaded.quorums.lacking(answering)
     if not needed:

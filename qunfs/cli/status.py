@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from qunfs.cli import links
 from qunfs.cli.causes import explanations
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status, console, counted
@@ -39,9 +40,10 @@ def status(
     """Tell how replicas and mounts are.
 
     It asks every replica, and says whether operations run or what they wait for.  A replica that does not answer
-    within three seconds counts as silent.  If mounts or replicas have seen something that speaks against a replica,
-    it says what, since when, and whether that is proof of a lie or may have an honest reason.  With replicated
-    contents it also shows the block servers, quotas, the last scrub and the mounts of other machines.
+    within three seconds counts as silent.  It names replicas that cannot reach each other.  If mounts or replicas have
+    seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
+    have an honest reason.  With replicated contents it also shows the block servers, quotas, the last scrub and the
+    mounts of other machines.
 
     \b
     Example:
@@ -120,6 +122,7 @@ def _tell_of_replicas(loaded: "Cluster", rows: Sequence[Row]) -> None:
     if any(row["state"] == NOT_RUNNING for row in rows):
         tell_whole(f"start what does not run: qunfs up {shlex.quote(str(loaded.directory))}")
     _tell_learning(loaded, rows)
+    _tell_of_links(rows)
     for row in rows:
         damaged = row.get("damaged_objects")
         if isinstance(damaged, int) and damaged > 0:
@@ -157,16 +160,29 @@ def _contents(loaded: "Cluster", client: str | None) -> "ContentsStatus | None":
 
 
 def _tell_learning(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> None:
-    """Say who is rebuilding, and whether another one may be stopped meanwhile."""
-    from qunfs.cli.learners import is_learning, progress
+    """Say who is starting or rebuilding, and whether another one may be stopped meanwhile."""
+    from qunfs.cli.learners import is_whole, progress
 
-    learning = [row for row in rows if is_learning(row)]
+    learning = [row for row in rows if not is_whole(row)]
     if not learning:
         return
     left = faults_left(loaded, rows)
     advice = f"the cluster stands {counted(left, 'more fault')} meanwhile" if left else "do not stop another one"
     for row in learning:
         tell(f"{progress(row['server'], row)}; {advice}")
+
+
+def _tell_of_links(rows: Sequence[Row]) -> None:
+    broken = list(links.complaints(rows))
+    for line in broken:
+        tell(line)
+    if broken:
+        print(*wrapped("see to the network between them, and their logs, before you stop a server", "  "), sep="\n")
+    for row in filter(links.is_unnoted, rows):
+        tell(
+            f"replica {row['server']} serves, but too few others have noted how recent its data is; "
+            "an older copy in its place would go unnoticed"
+        )
 
 
 def _doing(loaded: "Cluster", record: "MountRecord", waiting: str | None) -> str:
@@ -212,6 +228,7 @@ def _as_object(
         "waiting": waiting,
         "faults_left": faults_left(loaded, rows),
         "replicas": list(rows),
+        "broken_links": [link._asdict() for link in links.broken_links(rows)],
         "suspects": list(suspected),
         "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
         "killed_mounts": [record.mountpoint for record in abandoned],

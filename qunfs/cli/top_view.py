@@ -17,10 +17,11 @@ from rich.control import Control
 from rich.text import Text
 
 from qunfs import mounts
+from qunfs.cli import links
 from qunfs.cli.asking import ask_all
 from qunfs.cli.client_process import RECORD_SECONDS
 from qunfs.cli.disks import is_full
-from qunfs.cli.learners import is_learning
+from qunfs.cli.learners import is_learning, is_starting
 from qunfs.cli.replica_rows import FIGURES, Row, headline, replica_rows
 from qunfs.cli.screen import columns, wrapped
 from qunfs.cluster import Cluster
@@ -129,6 +130,8 @@ def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
     yield ""
     rows = [_replica(old, new, seconds) for old, new in zip(before.rows, now.rows, strict=True)]
     yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
+    for line in links.complaints(now.rows):
+        yield from wrapped(line)
     if not now.records:
         return
     yield ""
@@ -140,7 +143,8 @@ def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
 
 
 def _replica(old: Row, new: Row, seconds: float) -> list[Any]:
-    state = new["cause"] or ("learning" if is_learning(new) else "disk full" if is_full(new) else "running")
+    states = {"learning": is_learning(new), "starting": is_starting(new), "disk full": is_full(new)}
+    state = new["cause"] or next((state for state, is_so in states.items() if is_so), "running")
     has_run_on = 0 < old.get("uptime_s", 0) < new.get("uptime_s", 0)
     return [new["server"], state, *_rates(_OF_REPLICAS, old if has_run_on else None, new, seconds)]
 

@@ -23,6 +23,7 @@ _REPLICA: Final[page.Table] = {
     "strangers_refused_total": ("strangers_refused", "Callers that showed no key of the cluster."),
     "connections": ("connections", "Open connections."),
     "damaged_objects": ("damaged_objects", "Objects whose stored data is damaged."),
+    "unnoted": ("unnoted", "1 while it serves although too few others have noted how recent its data is."),
     "config_version": ("file_version", "The version of cluster.toml in use."),
 }
 _BLOCKS: Final[page.Table] = {
@@ -38,6 +39,7 @@ class ReplicaMetrics:
 
     def __init__(self, cluster: Cluster, server: int, where: str) -> None:
         self._line, self.blocks = Line(), Line()
+        self._server = server
         self._service: Service | None = None
         self._of_replica = page.Families("qunfs_replica", cluster.identity, server=str(server))
         self._of_blocks = page.Families("qunfs_blocks", cluster.identity, server=str(server))
@@ -58,6 +60,9 @@ class ReplicaMetrics:
         repairs = {kind: told.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         yield make.one("ready", "1 unless it is starting or learning its data from the others.", "stage" not in told)
+        unreached = dict(told["unreached"])
+        reached = {peer: peer not in unreached for peer in range(cluster.n) if peer != self._server}
+        yield make.by("peer", "reaches", "1 if it is connected to the other replica.", reached)
         yield make.one("disk_full", "1 while it lacks room for new objects.", told["room"] != "enough")
         yield make.one("clock_seconds", "The time by its clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)

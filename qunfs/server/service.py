@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from qunfs import garbage_collection, native
 from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import renewed_servers, successor
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
@@ -27,6 +28,8 @@ from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.reloading import Word, give_word
+from qunfs.server.links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
+from qunfs.server.links import Links
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
@@ -34,15 +37,14 @@ from qunfs.server.turns import Turns
 
 log = logging.getLogger("qunfs.server")
 
-IDLE_WAIT_S: Final = 5.0
+IDLE_WAIT_S: Final = 0.5
+"""The reactor notices a cut, and repeats a call, only when it is polled."""
 SYNC_TICK_S: Final = 0.05
 LOOK_S: Final = 1.0
-"""How often to look whether the disk has room, and what the time is."""
+"""How often to look whether the disk has room, who is out of reach, and what the time is."""
 _ROOM_WAIT_S: Final = 0.2
 MARK_EVERY_S: Final = 10.0
 """How old a copy of the data may be that nobody can tell from the data itself."""
-QUEUED_FOR_PEER_MAX: Final = 4096
-"""Messages to a peer that is being dialled; the sync jobs behind them ask others when it does not answer."""
 COMPLAINT_EVERY_S: Final = 10.0
 """How often the log says what a peer does wrong: it can call again at once, and the log is on a disk."""
 REPLY_BYTES_AT_ONCE: Final = 8 << 20
@@ -84,6 +86,7 @@ class Service:
     ) -> None:
         """``shunned``: until when, by the monotonic clock, certain peers are refused."""
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
+        self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
         self.on_reload: Callable[[Cluster], None] | None = None
         self._turns = Turns(self)
@@ -101,8 +104,7 @@ class Service:
         self._links: dict[int, Connection] = {}
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
-        self._dialled: dict[int, Connection] = {}
-        self._for_peer: dict[int, list[bytes]] = {}
+        self._others = Links([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
         self._stopping = Stopping()
         self._complained: dict[Peer, float] = {}
@@ -111,10 +113,10 @@ class Service:
         """Of how many damaged objects the log knows."""
         self._last_tick = 0.0
         self._next_look = 0.0
-        self._idle_s = IDLE_WAIT_S
         self._marked = self._started
         self._checkpoints_seen = -1
         self._waits_for_room = False
+        self._told_unnoted = False
         self._batches = 0
         self._frames = 0
         self._bytes_closed = 0
@@ -163,7 +165,7 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._read_again()
-                self._turns.poll(self._reactor, SYNC_TICK_S if busy else self._idle_s)
+                self._turns.poll(self._reactor, SYNC_TICK_S if busy else IDLE_WAIT_S)
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()
@@ -176,7 +178,8 @@ class Service:
         self._checkpoints_seen = self._store.checkpoints
         self._look_at_room()
         self._mark_time()
-        self._idle_s = IDLE_WAIT_S if self._replica.room is Room.ENOUGH else LOOK_S
+        self._others.keep_up()
+        self._tell_if_unnoted()
         self._next_look = time.monotonic() + LOOK_S
 
     # ---- room on the disk
@@ -232,7 +235,7 @@ class Service:
         for server in renewed:
             self._replica.renewed(server)
         self.registers.take_over(new)
-        self._cluster = new
+        self._cluster, self._file_hash = new, link_of(new)[1]
         if self.on_reload is not None:
             self.on_reload(new)
 
@@ -251,6 +254,22 @@ class Service:
         if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
             self._marked = now
             self._answer(self._replica.mark_time(now))
+
+    def _tell_if_unnoted(self) -> None:
+        """One line when the others stop noting that, and one when they do again."""
+        if self._replica.is_unnoted == self._told_unnoted:
+            return
+        self._told_unnoted = not self._told_unnoted
+        if not self._told_unnoted:
+            log.info("enough servers have noted again how recent the data of server %d is", self._server)
+            return
+        unreached = ", ".join([f"server {other}" for other in self._others.unreached()])
+        log.warning(
+            "too few servers have noted how recent the data of server %d is: it serves on, but if its data were "
+            "replaced by an older copy now, nobody would notice; %s: see qunfs status",
+            self._server,
+            f"it cannot reach {unreached}" if unreached else "it is connected to all, but some do not answer",
+        )
 
     def _tick(self) -> None:
         self._last_tick = time.monotonic()
@@ -276,11 +295,7 @@ class Service:
             if greeting:
                 connection.send(greeting)
         else:
-            queued = self._for_peer.pop(connection.peer.index, [])
-            if queued or connection.peer.index not in self._dialled:
-                self._dialled[connection.peer.index] = connection
-            for payload in queued:
-                connection.send(payload)
+            self._others.connected(connection)
 
     def on_frames(self, batch: Iterable[tuple[Connection, bytes]]) -> None:
         """Step through the frames of a wake-up, make it durable, then answer."""
@@ -379,15 +394,13 @@ class Service:
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._bytes_closed += connection.bytes_in + connection.bytes_out
         del self._links[self._origins.pop(connection).link]
-        if self._dialled.get(connection.peer.index) is connection:
-            del self._dialled[connection.peer.index]
+        if connection.peer.kind == "server" and self._others.closed(connection, reason):
             self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
         """Another server cannot be reached; object syncs ask others."""
-        log.info("cannot reach %s: %s", peer, reason)
-        self._for_peer.pop(peer.index, None)
-        self._dispatch(self._replica.unreachable(peer.index, time.monotonic()))
+        if self._others.failed(peer.index, reason):
+            self._dispatch(self._replica.unreachable(peer.index, time.monotonic()))
 
     # ---- sending
 
@@ -395,7 +408,7 @@ class Service:
         links = self._links
         for origin, server, payload in sends:
             if origin is None:
-                self._send_to_server(server, payload)
+                self._others.send(server, payload)
             elif origin.link in links:
                 connection = links[origin.link]
                 try:
@@ -405,18 +418,9 @@ class Service:
                     connection.close(str(error))
         self._reactor.flush()
 
-    def _send_to_server(self, server: int, payload: bytes) -> None:
-        connection = self._dialled.get(server)
-        if connection is not None:
-            connection.send(payload)
-            return
-        queued = self._for_peer.get(server)
-        if queued is None:
-            self._for_peer[server] = [payload]
-            peer = self._cluster.servers[server]
-            self._reactor.dial(Peer("server", server), peer.host, peer.port, self._cluster.local_directory(server))
-        elif len(queued) < QUEUED_FOR_PEER_MAX:
-            queued.append(payload)
+    def _dial(self, server: int) -> None:
+        peer = self._cluster.servers[server]
+        self._reactor.dial(Peer("server", server), peer.host, peer.port, self._cluster.local_directory(server))
 
     def _describe(self) -> dict[str, Any]:
         times = os.times()
@@ -424,6 +428,7 @@ class Service:
             "server": self._server,
             "pid": os.getpid(),
             "file_version": self._cluster.version,
+            "file_hash": self._file_hash,
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,
             "compiled": native.active(),
@@ -431,6 +436,7 @@ class Service:
             "connections": len(self._links),
             "clients": sorted({c.peer.index for c in self._origins if c.peer.kind == "client"}),
             "local_connections": sum(c.local for c in self._origins),
+            "unreached": list(self._others.unreached().items()),
             "strangers_refused": self._reactor.strangers_refused,
             "batches": self._batches,
             "frames": self._frames,

@@ -203,7 +203,7 @@ def test_bench_refuses_an_unwritable_json_file_before_it_runs(
 @pytest.mark.parametrize(
     ("answer", "far"),
     [
-        ({"stage": "announcing"}, "it has just begun"),
+        ({"stage": "learning"}, "it has just begun"),
         ({"objects_learnt": 41_000, "learnt_part": (1 + 41 / 436) / 8}, "41,000 of about 436,000 objects"),
         ({"objects_learnt": 40, "learnt_part": 0.1875, "synced_bytes": 2e6}, "40 of about 80 objects, 2.0 MB"),
         ({"objects_learnt": 80, "learnt_part": 0.3}, "80 of about 80 objects"),
