@@ -1,8 +1,8 @@
-"""``python -m tests.simulation``: run a seed with its trace, a range of seeds, or seeds for some time.
+"""``python -m tests.simulation``: run a seed with its trace, a range of seeds, or a campaign of all kinds of runs.
 
 Seeds 1 to 3 of the default configuration tell stories: two clients contend, a crashed client's update is completed by
-another, a lying replica is found out.  Exit codes: 0 no rule was violated, 1 some rule was, and the seeds are named, 2
-wrong arguments, or stopped by Ctrl-C before the end.
+another, a lying replica is found out.  Exit codes: 0 no rule was violated, 1 some rule was, and the seeds are named, or
+a kind of lie never took effect in a campaign, 2 wrong arguments, or stopped by Ctrl-C before the end.
 """
 
 import argparse
@@ -11,8 +11,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from tests.simulation.campaign import Campaign, Progress
-from tests.simulation.runner import WORKLOADS, Outcome, Workers, complaint, run
+from tests.simulation.campaign import B_MAX, Campaign, Progress
+from tests.simulation.runner import AHEAD, AHEAD_OF_A_SIEGE, WORKLOADS, Outcome, Workers, complaint, run
 from tests.simulation.tally import Tally
 from tests.simulation.world import DEFAULT_WORKLOAD, Plan
 
@@ -30,9 +30,11 @@ def _parser() -> argparse.ArgumentParser:
         "--minutes",
         type=float,
         metavar="M",
-        help="for so long run all workloads in turn, with b=1, b=2 and b=1 t=2 in both modes, sieges up to b=5",
+        help="a campaign: for so long run all workloads, configurations and modes in turn",
     )
-    parser.add_argument("--from", type=int, default=0, dest="first", help="the first seed for --minutes (default 0)")
+    which.add_argument("--runs", type=int, metavar="N", help="a campaign of so many seeds")
+    parser.add_argument("--b-max", type=int, default=B_MAX, choices=range(1, B_MAX + 1), help="of a campaign")
+    parser.add_argument("--from", type=int, default=0, dest="first", help="the first seed of a campaign (default 0)")
     parser.add_argument("-b", type=int, help="malevolent servers to tolerate (default 1)")
     parser.add_argument("-t", type=int, help="faulty servers to tolerate (default b)")
     parser.add_argument(
@@ -72,10 +74,12 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     arguments = parser.parse_args(argv)
     if arguments.jobs < 1:
         parser.error("--jobs must be at least 1")
+    if arguments.runs is not None and arguments.runs < 1:
+        parser.error("--runs must be at least 1")
     given = (arguments.b, arguments.t, arguments.mode, arguments.malevolent, arguments.workload)
     chosen = (*given, arguments.levels or None)
-    if arguments.minutes is not None and any(choice is not None for choice in chosen):
-        parser.error("--minutes goes through workloads, configurations and modes by itself")
+    if arguments.seed is None and arguments.seeds is None and any(choice is not None for choice in chosen):
+        parser.error("a campaign goes through workloads, configurations and modes by itself")
     return arguments
 
 
@@ -86,8 +90,11 @@ def main(argv: Sequence[str]) -> int:
         outcome = run(_plan(arguments, arguments.seed), trace=print)
         _name(outcome)
         return _report(Tally([outcome]))
-    with Workers(arguments.jobs) as workers, _until_interrupted() as interrupts:
-        if arguments.minutes is not None:
+    with (
+        Workers(arguments.jobs, AHEAD if arguments.runs is None else AHEAD_OF_A_SIEGE) as workers,
+        _until_interrupted() as interrupts,
+    ):
+        if arguments.seeds is None:
             return _campaign(arguments, workers, interrupts)
         return _seeds(arguments, workers, interrupts)
 
@@ -122,13 +129,13 @@ def _seeds(arguments: argparse.Namespace, workers: Workers, interrupts: list[int
 
 def _campaign(arguments: argparse.Namespace, workers: Workers, interrupts: list[int]) -> int:
     campaign = Campaign()
-    for outcome in campaign.run(arguments.first, arguments.minutes, workers, _say):
+    for outcome in campaign.run(arguments.first, arguments.minutes, workers, _say, arguments.runs, arguments.b_max):
         _name(outcome)
         if interrupts or (campaign.all.violations and not arguments.go_on):
             break
     code = _report(campaign.all)
-    print("", *campaign.table(), sep="\n")
-    return code or _stopped(interrupts)
+    print("", *campaign.table(), "", campaign.verdict_on_lies(), sep="\n")
+    return code or int(campaign.is_too_kind()) or _stopped(interrupts)
 
 
 def _stopped(interrupts: list[int]) -> int:

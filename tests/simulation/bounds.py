@@ -18,3 +18,8 @@ def wait_max_s(delay_s: float) -> float:
 def rounds_alone_max(b: int, objects: int) -> int:
     """Round trips of one operation on so many objects, when only b malevolent servers are left to hinder it."""
     return (30 + 10 * b) * objects
+
+
+def lives_max(seconds: float) -> int:
+    """How many lives of a liar may be noted in so long: ten minutes' worth either side of the clock, and more later."""
+    return 125 + int(seconds / 5)

@@ -1,9 +1,11 @@
 """Seeds for as long as one likes: workloads, configurations and modes in turn, each counted for itself."""
 
 import itertools
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from random import Random
 from typing import Final
 
 from tests.simulation.runner import Outcome, Workers, options
@@ -12,61 +14,40 @@ from tests.simulation.world import Plan
 
 FAULTS: Final = ((1, None), (2, None), (1, 2))
 """b and t of each configuration that is always tested."""
-MORE_FAULTS: Final = ((3, None), (4, None), (5, None))
-"""Of some that long runs have too."""
+B_MAX: Final = 5
 GENERAL: Final = ("ledgers", "files")
 """Workloads with faults of all kinds."""
-BESIEGED: Final = (1, 2, 3, 4, 5)
-"""b of sieges."""
-SIEGE_EVERY: Final = 8
-"""A siege takes as long as some twenty other runs."""
-SNAPSHOTS_EVERY: Final = 4
-"""Such a run takes as long as three others, and has one configuration only."""
 MODES: Final = ("safety", "liveness")
+_CONFIGURATIONS: Final = {(1, None): 3, (2, None): 2, (1, 2): 1, (3, None): 1, (4, None): 1, (B_MAX, None): 1}
+_WORKLOADS: Final = {
+    "ledgers": 12,
+    "files": 8,
+    "receipts": 4,
+    "disks": 10,
+    "delegations": 4,
+    "snapshots": 1,
+    "siege": 1,
+}
+"""Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
+JUDGED_FROM: Final = 800
+"""In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""
 SHOWN_EVERY_S: Final = 5.0
 
 
-def in_turn(first: int) -> Iterator[Plan]:
-    """Plans from the first seed on, without end: each seed with every general workload in both modes.
-
-    These have the smallest configuration, and one of the others, each in its turn.  Then servers lose their disks,
-    and mounts hold delegations.
-    Some seeds have snapshots too, and some a siege, with another b or in another mode than the last.
-    """
-    sieges = itertools.cycle(_sieges())
-    others = itertools.cycle([*FAULTS[1:], *MORE_FAULTS])
-    disks = itertools.cycle(_disks())
-    delegations = itertools.cycle(_delegations())
+def in_turn(first: int, b_max: int = B_MAX) -> Iterator[Plan]:
+    """A plan for each seed from the first on, without end: all workloads, configurations and modes, well mixed."""
+    kinds = [plan for plan, share in _kinds().items() if plan.b <= b_max for _ in range(share)]
+    Random(0).shuffle(kinds)
     for seed in itertools.count(first):
-        for faults in (FAULTS[0], next(others)):
-            yield from [replace(plan, seed=seed) for plan in _general([faults])]
-        if seed % SNAPSHOTS_EVERY == 0:
-            yield Plan(seed, workload="snapshots")
-        yield replace(next(disks), seed=seed)
-        yield replace(next(delegations), seed=seed)
-        if seed % SIEGE_EVERY == 0:
-            yield replace(next(sieges), seed=seed)
+        yield replace(kinds[seed % len(kinds)], seed=seed)
 
 
-def _general(faults: Iterable[tuple[int, int | None]]) -> list[Plan]:
-    return [Plan(0, *each, mode, workload=work) for work, each, mode in itertools.product(GENERAL, faults, MODES)]
-
-
-def _disks() -> list[Plan]:
-    return [Plan(0, *each, workload="disks") for each in (*FAULTS, *MORE_FAULTS)]
-
-
-def _delegations() -> list[Plan]:
-    return [Plan(0, b, workload="delegations") for b in (1, 2, 3)]
-
-
-def _sieges() -> list[Plan]:
-    return [Plan(0, b, mode=mode, workload="siege") for b in BESIEGED for mode in MODES]
-
-
-def _kinds() -> list[Plan]:
-    """One plan of each kind, in the order of the table."""
-    return [*_general([*FAULTS, *MORE_FAULTS]), Plan(0, workload="snapshots"), *_disks(), *_delegations(), *_sieges()]
+def _kinds() -> dict[Plan, int]:
+    """One plan of each kind, in the order of the table, with its share of the seeds."""
+    return {
+        Plan(0, *faults, mode, workload=workload): _WORKLOADS[workload] * _CONFIGURATIONS[faults]
+        for workload, faults, mode in itertools.product(_WORKLOADS, _CONFIGURATIONS, MODES)
+    }
 
 
 def until(plans: Iterable[Plan], deadline: float) -> Iterator[Plan]:
@@ -130,12 +111,19 @@ class Campaign:
         return {kind: dict(tally.total) for kind, tally in self._kinds.items() if tally.total}
 
     def run(
-        self, first: int, minutes: float, workers: Workers, say: Callable[[str], None], runs: int | None = None
+        self,
+        first: int,
+        minutes: float | None,
+        workers: Workers,
+        say: Callable[[str], None],
+        runs: int | None = None,
+        b_max: int = B_MAX,
     ) -> Iterator[Outcome]:
         """Run seeds from the first on until time is over, or so many have run; each outcome, once it is counted."""
-        progress = Progress(say, seconds=60 * minutes, earlier=self.all.total["runs"])
+        seconds = math.inf if minutes is None else 60 * minutes
+        progress = Progress(say, runs if minutes is None else None, seconds, self.all.total["runs"])
         self._began = time.monotonic()
-        for outcome in workers.run(until(itertools.islice(in_turn(first), runs), self._began + 60 * minutes)):
+        for outcome in workers.run(until(itertools.islice(in_turn(first, b_max), runs), self._began + seconds)):
             self.add(outcome)
             yield outcome
             progress.show(self.all, outcome)
@@ -146,8 +134,28 @@ class Campaign:
         self._kinds[options(outcome.plan)].add(outcome)
         self.seconds = self._earlier_s + time.monotonic() - self._began
 
+    def vain(self) -> list[str]:
+        """The lies that never took effect, with the workload in which they should have."""
+        by_workload = {workload: Tally() for workload in _WORKLOADS}
+        for plan in _kinds():
+            by_workload[plan.workload].include(self._kinds[options(plan)].total, plan.workload)
+        return [f"{lie} ({workload})" for workload, tally in by_workload.items() for lie in tally.vain(workload)]
+
+    def is_too_kind(self) -> bool:
+        """Whether some lie never took effect in a campaign that was long enough for it."""
+        return self.all.total["runs"] >= JUDGED_FROM and self.vain() != []
+
+    def verdict_on_lies(self) -> str:
+        """In a line."""
+        vain = ", ".join(self.vain())
+        if not vain:
+            return "Lies of every kind took effect."
+        if self.is_too_kind():
+            return f"TOO KIND: these lies never took effect, so their adversaries need mending: {vain}"
+        return f"Fewer than {JUDGED_FROM} seeds, in which these lies did not take effect: {vain}"
+
     def table(self) -> Iterator[str]:
-        """A row for each workload, configuration and mode, and one for all."""
+        """A row for each workload, configuration and mode that has run, and one for all."""
         yield from self._table("options", {f"`{kind}`": tally for kind, tally in self._kinds.items()})
 
     def summary(self) -> Iterator[str]:
@@ -166,11 +174,12 @@ class Campaign:
 
     def _table(self, first: str, rows: Mapping[str, Tally]) -> Iterator[str]:
         heads = [first, "seeds", "violations", "operations", "completed", "events", "longest history"]
+        rows = {name: tally for name, tally in rows.items() if tally.total["runs"]}
         yield from markdown(heads, ([name, *_figures(tally)] for name, tally in {**rows, "all": self.all}.items()))
 
     def sometimes(self, workload: str) -> Iterator[str]:
         """How often each configuration and mode with a workload walked its rare paths."""
-        kinds = [options(plan) for plan in _general(FAULTS) if plan.workload == workload]
+        kinds = [options(plan) for plan in _kinds() if plan.workload == workload and (plan.b, plan.t) in FAULTS]
         yield from markdown(
             ["path", *(f"`{kind}`" for kind in kinds)],
             ([name, *(self._kinds[kind].total[name] for kind in kinds)] for name in PATHS[workload]),

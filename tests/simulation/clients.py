@@ -8,6 +8,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.operation import Call, Credentials
+from tests.simulation.effects import Lie
 from tests.simulation.journal import Done
 from tests.simulation.network import Address, Link
 from tests.simulation.objects import COUNTER, LEDGER, pack, unpack
@@ -133,7 +134,7 @@ class ClientNode:
             return
         self.client.wall_ns = self.wall_ns()
         try:
-            self.client.receive(server, payload, self.now())
+            self._receive(server, payload)
         except MalformedMessage as error:
             if not self.world.may_misbehave(link.called.address):
                 raise Violation(f"{self.address} takes a correct reply of s{server} for malformed: {error}") from error
@@ -142,6 +143,13 @@ class ClientNode:
         self._settle()
 
     # ---- the state machine
+
+    def _receive(self, server: int, payload: bytes) -> None:
+        if not isinstance(payload, Lie):
+            self.client.receive(server, payload, self.now())
+            return
+        with self.world.effects.at_client(self.client, server, payload):
+            self.client.receive(server, bytes(payload), self.now())
 
     def _settle(self) -> None:
         """Send what is to be sent, hand out completions, and wake up in time."""
@@ -172,6 +180,7 @@ class ClientNode:
         if due is not None and due <= self.now() + 1e-9:
             self.client.wall_ns = self.wall_ns()
             self.client.tick(self.now() + 1e-9)
+            self.world.effects.time_has_passed(self.address.index, self.client)
         self._settle()
 
     def _complete(self, completion: Completion) -> None:

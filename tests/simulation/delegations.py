@@ -12,7 +12,7 @@ from tests.simulation.files import CRED, FilesWorld
 from tests.simulation.files_journal import FilesJournal
 from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
-from tests.simulation.servers import READ_WRITE, BenignServer
+from tests.simulation.servers import READ_WRITE
 from tests.simulation.world import ROGUES
 from tests.support.file_work import Tree, TreeWork
 
@@ -185,11 +185,10 @@ class DelegationsWorld(FilesWorld):
 
     def _drain(self) -> None:
         self.trace("faults stop")
-        self._faults_on, since = False, self.clock.now
-        self.network.heal()
-        for server in self.servers:
-            if isinstance(server, BenignServer):
-                server.restart()
+        since = self.clock.now
+        self._calm()
+        if self.plan.mode == "liveness":
+            self._stop_servers()
         for client in self.clients:
             while not client.idle():
                 if self.clock.now > since + DRAIN_S or not self.clock.step():

@@ -267,10 +267,15 @@ class Abuser(Mount):
         kind = type_of(obj) if method == TAKE else LEASE_TYPE
         call = Call(method, ((obj, kind),), NO_ARGUMENT, CRED, obj, lease=lease)
         self._taint(call)
+        self.world.effects.told("hoarding" if self._is_own(lease) else "another's lease")
         self._abuses[FilesClient.ask_update(self, call)] = call
+
+    def _is_own(self, lease: bytes) -> bool:
+        return int.from_bytes(lease[1:5], "big") == self.address.index
 
     def _taint(self, call: Call) -> None:
         if self.world.has_forged_passes:
+            self.world.effects.told("forged passes")
             self.world.oracles.tainted.update(obj for obj, _ in call.objects)
 
     def ask_update(self, call: Call) -> int:
@@ -278,14 +283,24 @@ class Abuser(Mount):
         return super().ask_update(call)
 
     def _complete(self, completion: Completion) -> None:
+        asked = self._updates.get(completion.ticket)
         call = self._abuses.pop(completion.ticket, None)
+        sent = asked.call if asked else call
+        if sent and completion.error is None and self.world.has_forged_passes and self._is_held_by_another(sent):
+            self.world.effects.took_effect("forged passes")
         if call is None and completion.error is None:
             super()._complete(completion)
         elif call is None:  # it was in one group with a forgery
             self._abandon(completion.ticket)
-        elif int.from_bytes(call.lease[1:5], "big") == self.address.index:
-            self.world.seen["objects hoarded"] += call.method == TAKE and completion.error is None
+        elif self._is_own(call.lease):
+            if call.method == TAKE and completion.error is None:
+                self.world.effects.took_effect("hoarding")
         elif completion.error is None:
             raise Violation(f"rights: {self.address} has run {call.method} under another client's lease")
         else:
-            self.world.seen["forged leases refused"] += 1
+            self.world.effects.took_effect("another's lease")
+
+    def _is_held_by_another(self, call: Call) -> bool:
+        """Whether some mount still has a copy of one of an update's objects."""
+        others = [mount.client.tenure.copies for mount in self.world.clients if mount is not self]
+        return any(copies.has(obj) for copies in others for obj, _ in call.objects)

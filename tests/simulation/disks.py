@@ -1,18 +1,23 @@
 """A run in which servers lose their disks: at any moment, and again while they learn what they have lost.
 
-Some get an older copy of their data back, and have to find out that it is one.
-A server without its past counts as faulty until it has learnt everything anew.  So there are fewer malevolent servers
-than may be faulty, and never more of both.  At the end all faults stop, and every server has to be whole again.
+Some get an older copy of their data back, and have to find out that it is one.  At most t are without their past at a
+time, beside up to b that lie.  Nothing may be lost then.  But a server counts as faulty until it has learnt everything
+anew, so liars keep a truce when there have been too many faulty servers for a while.  At the end all faults stop, and
+every server has to be whole again.
 """
 
+from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import replace
 from random import Random
 from typing import Final
 
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.replica.learning import WHOLE
 from qunfs.protocol.replica.life_numbers import UNKNOWN
 from qunfs.protocol.replica.startup import Outdated, Stage
 from qunfs.protocol.store.interface import MemoryRows
+from tests.simulation.bounds import lives_max
 from tests.simulation.life_liars import LifeLiar
 from tests.simulation.network import Link
 from tests.simulation.oracles import Violation
@@ -24,6 +29,9 @@ AGAIN: Final = 0.1
 """How likely one that still learns what it has lost loses it again."""
 COPIED: Final = 0.3
 """How likely a disk is put back from a copy, if there is one that others know to be old."""
+STRAINED: Final = 0.5
+"""The share of runs with fewer than t liars in which t servers may be without their past all the same."""
+TRUCE_AFTER_S: Final = 1.0
 MARK_EVERY_S: Final = 0.3
 COPIES_KEPT: Final = 5
 WHOLE_WITHIN_S: Final = 60.0
@@ -46,6 +54,10 @@ class Forgetful(BenignServer):
     def is_whole(self) -> bool:
         return self.up and self.replica._beginning is None
 
+    def is_faulty(self) -> bool:
+        is_learning = self.replica._life.learning.learnt_to != WHOLE
+        return self.is_stopped or is_learning or self.index in self.world.oracles.forgotten
+
     def knows(self, obj: int) -> bool:
         beginning = self.replica._beginning
         return beginning is None or beginning.knows(obj)
@@ -67,9 +79,13 @@ class Forgetful(BenignServer):
     def mark_time(self) -> None:
         """What a server does every few seconds while it runs."""
         if self.is_whole():
+            self._conclude(self.replica.mark_time(self.world.clock.now))
+
+    def copy_disk(self) -> None:
+        """What its operator does."""
+        if self.is_whole():
             copy = (self.replica._lives.all()[self.index], deepcopy(self._rows))
             self._copies = [*self._copies[1 - COPIES_KEPT :], copy]
-            self._conclude(self.replica.mark_time(self.world.clock.now))
 
     def restart(self) -> None:
         if not self._is_copy:
@@ -111,20 +127,14 @@ class Forgetful(BenignServer):
                 del oracles.forgotten[self.index]
 
     def on_called(self, link: Link) -> None:
-        if self.up and link.caller.address.kind == "client":
-            self._links[link.number] = link
-            self._greet(link, self.replica.greeting())
-
-    def _greet(self, link: Link, greeting: bytes) -> None:
-        if greeting:
-            self.world.network.send(link, self, greeting)
+        self.greet(link, self.replica.greeting())
 
     def dispatch(self, sends):
         super().dispatch(sends)
         news = self.replica.news()
-        for link in self._links.values() if news else ():
-            if link.other(self).address.kind == "client":
-                self._greet(link, news)
+        if news:
+            self.world.lives_noted(self)
+        self.tell_clients(news)
 
 
 class DisksWorld(World):
@@ -133,16 +143,19 @@ class DisksWorld(World):
     SERVER = Forgetful
     LIAR = LifeLiar
 
-    def _how_many_liars(self) -> int:
-        most = min(self.quorums.b, self.quorums.t - 1)
-        return self.chance.randint(0, most) if self.plan.malevolent is None else self.plan.malevolent
+    # ---- making it
 
     def _make_servers(self) -> None:
+        self._noted: list[set[int]] = [{0} for _ in range(self.quorums.n)]
+        """By server, all its lives that some benign server has noted."""
         super()._make_servers()
-        for server in self.servers:  # one that is late has no part in what the others have begun without it
-            if isinstance(server, Forgetful):
-                self.oracles.forgotten[server.index] = set(self.oracles.objects)
-                self.clock.after(MARK_EVERY_S, lambda server=server: self._mark_time(server))
+        self._forgetful = [server for server in self.servers if isinstance(server, Forgetful)]
+        self._liars = [server for server in self.servers if isinstance(server, LifeLiar)]
+        for server in self._forgetful:  # one that is late has no part in what the others have begun without it
+            self.oracles.forgotten[server.index] = set(self.oracles.objects)
+            self.clock.after(MARK_EVERY_S, lambda server=server: self._mark_time(server))
+        is_strained = len(self._liars) >= self.quorums.t or self._disks.random() < STRAINED
+        self._lost_max = self.quorums.t - (0 if is_strained else len(self._liars))
 
     def _make_weather(self) -> None:
         super()._make_weather()
@@ -152,45 +165,96 @@ class DisksWorld(World):
         self._lost_every_s = self._disks.choice(LOST_EVERY_S)
         self.clock.after(self._disks.expovariate(1 / self._lost_every_s), self._lose_one)
 
+    # ---- lives
+
     def life_known_of(self, server: int) -> tuple[int, int]:
         """The latest life of a server that so many others have noted that any quorum has more of them than can lie."""
-        known = sorted([s.replica._lives.all()[server] for s in self.servers if isinstance(s, Forgetful)], reverse=True)
+        known = sorted([s.replica._lives.all()[server] for s in self._forgetful], reverse=True)
         enough = self.quorums.n - self.quorums.q + self.quorums.b + self.quorums.t + 1  # the server itself has as well
         return known[enough - 1] if len(known) >= enough else UNKNOWN
 
+    def lives_noted(self, server: Forgetful) -> None:
+        """A liar has few lives, and a correct server no new one unless it has lost its data."""
+        for whose, number in enumerate(server.replica._lives.numbers()):
+            if number in self._noted[whose]:
+                continue
+            self._noted[whose].add(number)
+            lives = len(self._noted[whose]) - 1
+            if isinstance(owner := self.servers[whose], LifeLiar):
+                if number in owner.claimed:
+                    self.effects.took_effect("own lives")
+                self.seen["most lives of a liar"] = max(self.seen["most lives of a liar"], lives)
+                if lives > lives_max(self.clock.now):
+                    raise Violation(f"lives: s{whose} has had {lives} in {self.clock.now:.0f} s")
+            elif whose not in self.oracles.reborn:
+                raise Violation(f"lives: {server.address} has noted a new one of s{whose}, which has lost nothing")
+
     def _mark_time(self, server: Forgetful) -> None:
         if self._faults_on:
-            server.mark_time()
-            self.clock.after(MARK_EVERY_S, lambda: self._mark_time(server))
+            server.copy_disk()
+        server.mark_time()
+        self.clock.after(MARK_EVERY_S, lambda: self._mark_time(server))
+
+    # ---- losing disks
 
     def _lose_one(self) -> None:
         if not self._faults_on:
             return
-        faulty = [s for s in self.servers if not isinstance(s, Forgetful) or s.index in self.oracles.forgotten]
-        candidates = [s for s in self.servers if isinstance(s, Forgetful)]
-        if len(faulty) >= self.quorums.t:
-            few = len(faulty) == self.quorums.t  # more at the very beginning
-            candidates = [s for s in candidates if few and s in faulty and self._disks.random() < AGAIN]
+        lacking = [s for s in self._forgetful if s.index in self.oracles.forgotten]
+        candidates = self._forgetful
+        if len(lacking) >= self._lost_max:
+            few = len(lacking) == self._lost_max  # more at the very beginning
+            candidates = [s for s in lacking if few and self._disks.random() < AGAIN]
+        self._call_truce(self._are_too_many_faulty() and self._disks.random() < self._lost_every_s / TRUCE_AFTER_S)
         if candidates:
             self._disks.choice(candidates).lose_disk()
+            self.seen["disks lost beside b liars"] += len(self._liars) == self.quorums.b
         self.clock.after(self._disks.expovariate(1 / self._lost_every_s), self._lose_one)
 
+    def _are_too_many_faulty(self) -> bool:
+        return self.quorums.exceeds_faulty(mask_of(self._faulty()))
+
+    def _call_truce(self, begins: bool) -> None:
+        """It lasts for as long as more servers would be faulty without it than may be."""
+        for liar in self._liars:
+            liar.call_truce(begins or (liar.keeps_truce and self._are_too_many_faulty()))
+
+    # ---- the end
+
+    def _calm(self) -> None:
+        """And no more than t servers are faulty any longer, for nothing is promised to go on otherwise."""
+        super()._calm()
+        clients = self.clients
+        if self._are_too_many_faulty():
+            self._call_truce(begins=True)
+            self._wait_until(lambda: all(client.idle() or not client.up for client in clients), "clients are not done")
+            self._have_all_learn()
+            self.clients[0].crash()
+        self.clients = clients
+        self._call_truce(begins=False)
+
     def _conclude(self) -> None:
-        """Whoever has lost something gets it back, as soon as somebody has settled what was left half done."""
-        self._faults_on = False
-        self.network.heal()
+        """Whoever has lost something gets it back; in liveness mode clients must then do with those that have."""
         for client in self.clients:
             client.crash()
-        for server in self.servers:
-            if isinstance(server, Forgetful):
-                server.restart()
-        client = self._newcomer()
-        for obj in self.objects:
-            client.submit("increment" if obj in self.counters else "append", (obj,))
-            self._await(client)
+        self._calm()
+        self._have_all_learn()
+        if self.plan.mode == "liveness":
+            self._stop_servers()
+            self._complete_alone(self.clients[0], self._tasks(self.chance))
+
+    def _have_all_learn(self) -> None:
+        """A new client settles what was left half done, and that must be enough."""
+        writes = [("increment" if obj in self.counters else "append", (obj,)) for obj in self.objects]
+        self._complete_alone(self._newcomer(), writes)
+        self._wait_until(lambda: not self._learners(), "servers do not learn what they lack")
+
+    def _learners(self) -> dict[int, object]:
+        """The servers that run and are not whole, with how far they are."""
+        return {s.index: s.replica._beginning.progress() for s in self._forgetful if s.up and not s.is_whole()}
+
+    def _wait_until(self, is_so: Callable[[], bool], otherwise: str) -> None:
         since = self.clock.now
-        while not all(s.is_whole() for s in self.servers if isinstance(s, Forgetful)):
+        while not is_so():
             if self.clock.now - since > WHOLE_WITHIN_S or not self.clock.step():
-                forgetful = [s for s in self.servers if isinstance(s, Forgetful) and not s.is_whole()]
-                lacking = {s.index: s.replica._beginning.progress() for s in forgetful}
-                raise Violation(f"disks: nobody is in the way, and servers do not learn what they lack: {lacking}")
+                raise Violation(f"disks: nobody is in the way, and {otherwise}: {self._learners()}")

@@ -25,7 +25,6 @@ from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
 from tests.simulation.files_rogue import FilesRogue
 from tests.simulation.oracles import Violation
-from tests.simulation.servers import BenignServer
 from tests.simulation.world import World
 from tests.support.file_work import Drawn, TreeWork, make_tree
 from tests.support.local_qu import LocalQu
@@ -232,13 +231,9 @@ class FilesWorld(World):
     def _conclude(self) -> None:
         """Everybody stops, and somebody who is alone reads all there is."""
         if self.plan.mode == "safety":
-            self._faults_on = False
-            self.network.heal()
+            self._calm()
             for client in self.clients:
                 client.crash()
-            for server in self.servers:
-                if isinstance(server, BenignServer):
-                    server.restart()
             self._newcomer()
         (reader,) = self.clients
         directories, _, modes = self.oracles.tree()

@@ -8,7 +8,7 @@ from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import TOPOLOGY, is_directory
 from qunfs.objects.state import ENTRY_ROWS, TARGET_ROW, unpack_attributes, unpack_entry
 from tests.nfs.tree import check_objects
-from tests.simulation.linearizability import Operation, Verdict, check
+from tests.simulation.linearizability import Operation, Result, Verdict, check
 from tests.simulation.oracles import Oracles, Violation
 from tests.simulation.reference import Entries, Mode, Modes, filesystem
 from tests.support.file_work import READING, Drawn, Tree
@@ -129,10 +129,13 @@ class FilesJournal:
             return True
         return len(self._oracles.established.get(procedure.new, ())) > 1
 
+    def _search(self, history: list[Operation]) -> Result:
+        return check(filesystem, history, {FILESYSTEM[0]: self._oracles.tree()})
+
     def finish(self) -> None:
         """Some order explains all answers, those of the last readers too, and leaves the tree that is established."""
         history = self.history()
-        found = check(filesystem, history, {FILESYSTEM[0]: self._oracles.tree()})
+        found = self._search(history)
         self.seen[f"histories {found.verdict.value}"] += 1
         self.seen["longest history searched"] = len(history)
         self.seen["most steps of a search"] = found.steps

@@ -46,7 +46,11 @@ VICES: Final = ("silent", "forge", "mimic", "stale", "macs", "answer", "claim", 
 PERSONAS: Final = ("twins", "amnesia", "high", "locked")
 """Liars that stick to one thing: two lives and no lie; accepting everything and storing nothing; records at the end of
 time, or as late as is believed; and MACs that are bad for good, as the history that they belong to is never resent."""
+OF_HISTORIES: Final = ("forge", "mimic", "stale", "high")
+"""The vices of showing another history than one has."""
 _STORING: Final = (bytes((Type.UPDATE,)), bytes((Type.ADOPT,)))
+_TO_SERVERS: Final[dict[type, str]] = {SyncReply: "false rows", VouchReply: "false vouching"}
+"""Whatever its vice, a liar has one way with each of these."""
 COLLUDED: Final = b"\xc4\x03lie"
 """The wrong answer that all liars agree on."""
 
@@ -117,7 +121,7 @@ class Liar(Server):
                 spoilt.append(send)
         if not answered and self.chance.random() < 0.5 and isinstance(message, Update | Adopt):
             lie = UpdateReply(Status.ACCEPTED, histories=self._shown_now(self._objects[0]))
-            spoilt.append(Send(origin, -1, lie.pack(number)))
+            spoilt += self._lying("claim", Send(origin, -1, b""), lie.pack(number))
         self.dispatch(spoilt)
 
     def _pretend(self, origin: Origin, payload: bytes) -> bool:
@@ -126,9 +130,8 @@ class Liar(Server):
             number, message = parse_to_server_untrusted(payload, 0 if origin.is_server else origin.principal)
         except QunfsError:
             return False
-        self.world.seen["lies: amnesia"] += 1
         lie = UpdateReply(Status.ACCEPTED, answer=COLLUDED, histories=self._shown_now(objects_of(message)[0]))
-        self.dispatch([Send(origin, -1, lie.pack(number))])
+        self.dispatch(self._lying("amnesia", Send(origin, -1, b""), lie.pack(number)))
         return True
 
     def on_tick(self) -> None:
@@ -140,15 +143,42 @@ class Liar(Server):
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
         if self.chance.random() < self.honesty:
-            return [send]
+            return self._of_one_twin(send)
         vice = self.chance.choice(self.vices)
-        self.world.seen[f"lies: {vice}"] += 1
         if vice == "silent":
-            return []
+            return self._withheld(send)
         if vice == "mutate":
-            return [send._replace(payload=self._mutated(send.payload))]
+            return self._lying(vice, send, self._mutated(send.payload))
         number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
-        return [send._replace(payload=self._lie(vice, reply, message).pack(number))]
+        lie = self._lie(vice, reply, message)
+        name = _TO_SERVERS.get(type(lie), vice)
+        if name == "sync" or (name in OF_HISTORIES and not self._shows_other_histories(lie)):
+            return [send._replace(payload=lie.pack(number))]
+        return self._lying(name, send, lie.pack(number))
+
+    def _lying(self, name: str, send: Send, payload: bytes) -> list[Send]:
+        """Something in place of the truth, unless it is the truth."""
+        return [send if payload == send.payload else send._replace(payload=self.world.effects.lie(name, payload))]
+
+    def _withheld(self, send: Send) -> list[Send]:
+        if send.origin is not None and not send.origin.is_server:
+            self.world.effects.keep_silent(self.index, send.origin.principal)
+        return []
+
+    def _of_one_twin(self, send: Send) -> list[Send]:
+        """What one of them truly says is a lie if the other would say something else."""
+        objects = [obj for some in self._objects for obj in some] if self.twins else []
+        if any(len({store.history(obj) for store in self._stores}) > 1 for obj in objects):
+            return [send._replace(payload=self.world.effects.lie("twins", send.payload))]
+        return [send]
+
+    def _shows_other_histories(self, reply: Reply) -> bool:
+        parts = reply.results if isinstance(reply, QueryReply) else (reply,) if isinstance(reply, UpdateReply) else ()
+        return any(
+            shown.history not in (None, *[store.history(obj) for store in self._stores])
+            for objects, part in zip(self._objects, parts, strict=False)
+            for obj, shown in zip(objects, part.histories, strict=False)
+        )
 
     def _lie(self, vice: str, reply: Reply, message: ToServer) -> Reply:
         if isinstance(reply, QueryReply):

@@ -1,73 +1,174 @@
-"""Malevolent servers that lie about the past: about lives, their own and others', and about what they hold."""
+"""Malevolent servers that lie about the past: about lives, their own and others', and about what they hold.
 
-from typing import Final
+Otherwise they go by the lives that the others have noted, and tell clients so: nobody would listen to them if not.
+"""
 
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory
-from qunfs.protocol.model.messages import (
-    Begin,
-    BeginReply,
-    LivesReply,
-    Recall,
-    RecallReply,
-    Reply,
-    ToServer,
-)
-from qunfs.protocol.replica.state_machine import Origin, Send
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Recall, RecallReply, Reply, ToServer, Type
+from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.replica.life_numbers import LIFE_STEP, MARK_BITS, life_after
+from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from tests.simulation.liars import Liar
+from tests.simulation.network import Link
 
-WAYS: Final = ("lives", "own lives", "floods", "older", "recalls", "first", "nothing")
+if TYPE_CHECKING:
+    from tests.simulation.world import World
+
+WAYS: Final = ("lives", "own lives", "rumours", "older", "recalls", "first", "nothing")
+STEPS_OFF: Final = DEFAULT_LIMITS.client_time_window_ns // 1000 // LIFE_STEP + 1
+"""How many steps a new life's number may be from the clock of whoever hears of it."""
+_OF_LIVES: Final = (Type.BEGIN, Type.LIVES_REPLY)
+_REPLIES: Final = frozenset(kind for kind in Type if kind.name.endswith("_REPLY"))
 
 
 class LifeLiar(Liar):
     """A liar that has some ways of lying about the past as well."""
 
+    def __init__(self, world: "World", index: int, keys: Mapping[int, bytes]) -> None:
+        super().__init__(world, index, keys)
+        self.keeps_truce = False
+        """Whether it does as a correct server does, for now."""
+        self.claimed: set[int] = set()
+        """The numbers of the lives that it has said it begins."""
+        self._withheld_from: dict[int, ToServer] = {}
+
     def _choose_character(self) -> None:
         super()._choose_character()
-        self.ways = tuple(way for way in WAYS if self.chance.random() < 0.4)
-        self._sincere = self.chance.choice((0.0, 0.3, 0.8))
+        chance = self.chance
+        self.ways = tuple(way for way in WAYS if chance.random() < 0.5)
+        self._sincere = chance.choice((0.0, 0.3, 0.8))
+        self._restless = chance.choice((0.01, 0.03, 0.1, 0.5))
+        self._own = self._now() - LIFE_STEP * chance.choice((0, STEPS_OFF))
+        """The number of the last life that it has claimed."""
 
     def describe(self) -> str:
         return f"{super().describe()}; about the past: {'+'.join(self.ways) or 'nothing but the truth'}"
 
-    def _handle(self, origin: Origin, payload: bytes) -> None:
-        super()._handle(origin, payload)
-        chance = self.chance
-        if "own lives" in self.ways and chance.random() < 0.05:
-            told = Begin(self._life(), chance.randrange(3), settled=True)
-            for server in chance.sample(self.world.oracles.benign, chance.choice((1, 1, 2, 5))):
-                self.dispatch([Send(None, server, told.pack(0))])
-        if "floods" in self.ways and chance.random() < 0.2:
-            lives = LivesReply(tuple(self._life() for _ in range(self.world.quorums.n)))
-            to = (
-                Send(None, chance.choice(self.world.oracles.benign), b"") if origin.is_server else Send(origin, -1, b"")
-            )
-            self.dispatch([to._replace(payload=lives.pack(chance.randrange(2)))])
+    # ---- keeping up with the others
 
-    def _life(self) -> int:
-        clock = self.world.clock.wall_ns() // 1000
-        return self.chance.choice((0, 1, clock, clock + self.chance.randrange(1 << 33), (1 << 63) - 1))
+    def on_called(self, link: Link) -> None:
+        self.greet(link, self._lives[0].greeting())
+
+    def work(self, batch: list[tuple[Link, bytes]]) -> None:
+        super().work(batch)
+        self.tell_clients(self._lives[0].news())
+
+    def call_truce(self, keeps_truce: bool) -> None:
+        """Stop lying, or begin again."""
+        if keeps_truce != self.keeps_truce:
+            self.keeps_truce = keeps_truce
+            self.world.trace(f"{self.address} {'keeps a truce' if keeps_truce else 'lies again'}")
+            self.tell_clients(LivesReply(self._lives[0]._lives.numbers()).pack())
+
+    def _handle(self, origin: Origin, payload: bytes) -> None:
+        life = self._lives[0 if self.keeps_truce else origin.principal % len(self._lives)]
+        if origin.is_server and payload[0] in _OF_LIVES:  # twins have one set of keys
+            for twin in self._lives:
+                if twin is not life:
+                    self._step(twin, origin, payload)
+        if self.keeps_truce or (origin.is_server and payload[0] in _REPLIES):
+            self.dispatch(self._step(life, origin, payload))
+            return
+        super()._handle(origin, payload)
+        if "own lives" in self.ways and self.chance.random() < self._restless:
+            self._claim_a_life()
+        if "rumours" in self.ways and self.chance.random() < 0.1:
+            self._spread_rumour(origin)
+
+    def _step(self, life: Replica, origin: Origin, payload: bytes) -> list[Send]:
+        try:
+            return life.step(origin, payload, self.world.clock.now, self.world.clock.wall_ns(self.skew_s))
+        except QunfsError:
+            return []
+
+    # ---- lives
+
+    def _now(self) -> int:
+        return life_after(0, self.world.clock.wall_ns())
+
+    def _number(self) -> int:
+        """Mostly that of a life that may have just begun; or one at the edge of that, or one that none can have."""
+        chance = self.chance
+        if chance.random() < 0.1:
+            return chance.choice((0, 1, self._now() + 1, (1 << 63) - 1))
+        off = chance.choice((-1, -1, 0, 0, 1, chance.randint(-STEPS_OFF, STEPS_OFF), STEPS_OFF - chance.randrange(3)))
+        return self._now() + LIFE_STEP * off
+
+    def _start(self) -> int:
+        """A count, with or without a mark."""
+        return self.chance.choice((0, 1, 2, 5, 30, 1 << 20)) << MARK_BITS | self.chance.choice((0, 1, 77))
+
+    def _claim_a_life(self) -> None:
+        """To few or all; and it may say that it has heard of that life, which makes one more who has."""
+        chance, benign = self.chance, self.world.oracles.benign
+        self._own += LIFE_STEP
+        number = self._own if chance.random() < 0.9 else self._number()
+        self.claimed.add(number)
+        self.world.effects.told("own lives")
+        for server in chance.sample(benign, min(len(benign), chance.choice((1, 2, self.world.quorums.r, len(benign))))):
+            self.dispatch([Send(None, server, Begin(number, self._start(), settled=True).pack(0))])
+        heard = list(self._lives[0]._lives.numbers())
+        heard[self.index] = number
+        for server in chance.sample(benign, chance.choice((0, 1, len(benign)))):
+            self.dispatch([Send(None, server, LivesReply(tuple(heard)).pack())])
+
+    def _spread_rumour(self, origin: Origin) -> None:
+        """Of lives that nobody has begun."""
+        chance, share = self.chance, self.chance.choice((0.2, 1.0))
+        numbers = [self._number() if chance.random() < share else true for true in self._lives[0]._lives.numbers()]
+        rumour = LivesReply(tuple(numbers)).pack(chance.randrange(2))
+        if chance.random() < 0.7:
+            self.dispatch(
+                self._lying("rumours to servers", Send(None, chance.choice(self.world.oracles.benign), b""), rumour)
+            )
+        elif not origin.is_server:
+            self.dispatch(self._lying("rumours to clients", Send(origin, -1, b""), rumour))
+            self.world.clock.after(0.02, lambda: self._take_back(origin))
+
+    def _take_back(self, origin: Origin) -> None:
+        """Or the client would hear no other lie."""
+        self.dispatch([Send(origin, -1, LivesReply(self._lives[0]._lives.numbers()).pack())])
+
+    # ---- replies to servers that start, or learn
 
     def _spoil(self, send: Send, message: ToServer) -> list[Send]:
         if not isinstance(message, Begin | Recall):
             return super()._spoil(send, message)
+        assert send.origin is not None
+        asker = send.origin.principal
+        if self._withheld_from.pop(asker, None) == message:
+            self.world.effects.took_effect("no word of the past")
         if self.chance.random() < self._sincere:
             return [send]
         if "nothing" in self.ways and self.chance.random() < 0.5:
+            self.world.effects.told("no word of the past")
+            self._withheld_from[asker] = message
             return []
-        number = int.from_bytes(send.payload[1:5], "big")
-        self.world.seen["lies about the past"] += 1
-        return [send._replace(payload=self._of_the_past(message).pack(number))]
+        name, lie = self._of_lives(asker) if isinstance(message, Begin) else self._of_objects(message)
+        return self._lying(name, send, lie.pack(number_untrusted(send.payload)))
 
-    def _of_the_past(self, message: Begin | Recall) -> Reply:
-        n, chance = self.world.quorums.n, self.chance
-        if isinstance(message, Begin):
-            lives = tuple((self._life() if "lives" in self.ways else 0, chance.randrange(3)) for _ in range(n))
-            return BeginReply("older" in self.ways, lives)
-        objects = message.objects or [o for o in self.world.oracles.objects if o > message.after]
+    def _of_lives(self, asker: int) -> tuple[str, Reply]:
+        """It has never heard of anybody, or of other lives and starts; but may admit to the life of who asks."""
+        chance, known = self.chance, self._lives[0]._lives.all()
+        lives = [(0, 0)] * len(known)
+        if "lives" in self.ways:
+            lives = [(chance.choice((number, self._number())), self._start()) for number, _ in known]
+        if chance.random() < 0.8:  # only then is it asked what it holds
+            lives[asker] = known[asker]
+        is_older = "older" in self.ways and chance.random() < 0.5
+        return "older data" if is_older else "false lives", BeginReply(is_older, tuple(lives))
+
+    def _of_objects(self, message: Recall) -> tuple[str, Reply]:
         if "first" in self.ways and not message.objects:
-            return RecallReply(True, ((message.after + 1, b""),), more=True)
-        listed = [(obj, self._recalled(obj).wire if chance.random() < 0.9 else b"") for obj in sorted(set(objects))]
-        return RecallReply(True, tuple(listed))
+            return "endless recalls", RecallReply(True, ((message.after + 1, b""),), more=True)
+        objects = sorted(set(message.objects or [o for o in self.world.oracles.objects if o > message.after]))
+        listed = [(obj, self._recalled(obj).wire if self.chance.random() < 0.9 else b"") for obj in objects]
+        return "false recalls" if "recalls" in self.ways else "empty recalls", RecallReply(True, tuple(listed))
 
     def _recalled(self, obj: int) -> ReplicaHistory:
         if "recalls" not in self.ways or obj not in self.world.oracles.objects:

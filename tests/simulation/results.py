@@ -1,7 +1,7 @@
 """``python -m tests.simulation.results``: a long run, the controls and the mutants, written as a document.
 
-Exit codes: 0 all is as it should be, 1 a rule was violated, a control was not, or a mutant survived (the document says
-which), 2 wrong arguments, or stopped by Ctrl-C: then no document is written.
+Exit codes: 0 all is as it should be, 1 a rule was violated, a control was not, a kind of lie never took effect, or a
+mutant survived (the document says which), 2 wrong arguments, or stopped by Ctrl-C: then no document is written.
 """
 
 import argparse
@@ -16,15 +16,13 @@ from typing import Final
 
 import qunfs.native
 from qunfs.protocol.model.errors import LocalError
-from tests.simulation.campaign import FAULTS, GENERAL, Campaign
+from tests.simulation.campaign import B_MAX, FAULTS, GENERAL, Campaign
 from tests.simulation.parts import Parts, code, read, write
-from tests.simulation.runner import Workers, complaint, options
+from tests.simulation.runner import AHEAD_OF_A_SIEGE, Workers, complaint, options
 from tests.simulation.tally import PATHS, Tally, markdown
 from tests.simulation.world import Plan
 
 ROOT: Final = Path(__file__).parents[2]
-AHEAD_OF_A_SIEGE: Final = 100
-"""Runs per process that may wait for an earlier one, so that none is idle during a long siege."""
 KEPT_EVERY: Final = 500
 """Runs after which the counts are written, so that a run that is stopped loses little."""
 CONTROLS: Final = 100
@@ -39,6 +37,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--minutes", type=float, default=60.0, help="how long to run seeds (default 60)")
     parser.add_argument("--runs", type=int, help="end earlier, after so many")
+    parser.add_argument("--b-max", type=int, default=B_MAX, choices=range(1, B_MAX + 1), help="the largest b")
     parser.add_argument("--from", type=int, default=0, dest="first", help="the first seed (default 0)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: all processors)")
     parser.add_argument(
@@ -62,7 +61,8 @@ def main(argv: Sequence[str]) -> int:
     campaign.resume(parts.kinds, parts.seconds)
     try:
         with Workers(arguments.jobs, AHEAD_OF_A_SIEGE) as workers:
-            for outcome in campaign.run(parts.next_seed, arguments.minutes, workers, _say, arguments.runs):
+            minutes, runs = arguments.minutes, arguments.runs
+            for outcome in campaign.run(parts.next_seed, minutes, workers, _say, runs, arguments.b_max):
                 parts.next_seed = outcome.plan.seed + 1
                 if outcome.violation is not None:
                     _say(complaint(outcome))
@@ -79,7 +79,7 @@ def main(argv: Sequence[str]) -> int:
         lines += ["", "## Mutants", "", *mutants.splitlines()]
     arguments.output.write_text("\n".join(lines) + "\n")
     caught = all(tally.violations for _, tally in controls)
-    return 0 if all_killed and caught and not campaign.all.violations else 1
+    return 0 if all_killed and caught and not campaign.all.violations and not campaign.is_too_kind() else 1
 
 
 def _keep(file: Path | None, parts: Parts, campaign: Campaign) -> None:
@@ -161,6 +161,8 @@ def _seeds(campaign: Campaign, jobs: int) -> Iterator[str]:
         yield from ("", *(f"    {complaint(outcome).splitlines()[0]}" for outcome in campaign.all.violations))
     yield ""
     yield from markdown(["rare path", "walked"], ([path, total[path]] for path in PATHS["files"]))
+    yield from ("", "## Lies", "", campaign.verdict_on_lies(), "")
+    yield from markdown(["lie", "told", "took effect"], campaign.all.lies())
 
 
 def _controls(controls: Sequence[tuple[Plan, Tally]]) -> Iterator[str]:

@@ -18,6 +18,7 @@ from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
 from tests.simulation.oracles import Violation
+from tests.simulation.receipts import ReceiptsWorld
 from tests.simulation.siege import SiegeWorld
 from tests.simulation.snapshots import SnapshotWorld
 from tests.simulation.stories import STORIES
@@ -25,9 +26,12 @@ from tests.simulation.world import DEFAULT_WORKLOAD, Plan, World
 
 AHEAD: Final = 4
 """Runs per process that are under way or waiting: enough to keep all busy behind a long one."""
+AHEAD_OF_A_SIEGE: Final = 100
+"""The same in a long campaign, so that no process is idle during a long siege."""
 WORKLOADS: Final[dict[str, type[World]]] = {
     "ledgers": World,
     "files": FilesWorld,
+    "receipts": ReceiptsWorld,
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,

@@ -34,6 +34,7 @@ class Besieger(Rogue):
     def __init__(self, world: "SiegeWorld", index: int) -> None:
         super().__init__(world, index)
         self._mood = Mood(world, self.chance)
+        self._deed = "siege"
         self._think()
 
     def _think(self) -> None:

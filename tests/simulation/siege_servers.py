@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from qunfs.bench.lies import damaged
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
-from qunfs.protocol.model.messages import Culled, Query, Shown, Status, ToServer, Update, UpdateReply
+from qunfs.protocol.model.messages import Culled, Query, Reply, Shown, Status, ToServer, Update, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import servers_of
 from qunfs.protocol.replica.state_machine import Send
@@ -64,13 +64,21 @@ class Turncoat(Liar):
         if self._mood.has_changed():
             self._think()
         if self._is_silent(message):
-            return []
-        self.world.seen[f"lies: {self._lies.shown}"] += 1
-        number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
-        reply = self._lie(self._lies.shown, reply, message)
+            return self._withheld(send)
+        number, truth = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
+        reply = self._lie(self._lies.shown, truth, message)
         if isinstance(reply, UpdateReply) and isinstance(message, Update):
             reply = self._update_reply(reply, message)
-        return [send._replace(payload=reply.pack(number))]
+        name = self._name_of(truth, reply)
+        return self._lying(name, send, reply.pack(number)) if name else [send._replace(payload=reply.pack(number))]
+
+    def _name_of(self, truth: Reply, reply: Reply) -> str:
+        """That of the boldest lie in a reply, if it has any."""
+        if isinstance(truth, UpdateReply) and isinstance(reply, UpdateReply) and truth.status is not reply.status:
+            return "cull" if reply.status is Status.CULLED else "claim" if reply.status is Status.ACCEPTED else "refuse"
+        if self._shows_other_histories(reply):
+            return {"another's": "mimic", "an old one": "stale"}.get(self._lies.shown, "forge")
+        return "macs" if self._lies.framed != "nobody" and not self._lies.complains else ""
 
     def _is_silent(self, message: ToServer) -> bool:
         silent = self._lies.silent

@@ -4,6 +4,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from tests.simulation.effects import EFFECTIVE, TOLD
+from tests.simulation.liars import PERSONAS, VICES
 from tests.simulation.runner import Outcome
 
 SOMETIMES: Final = (
@@ -46,18 +48,61 @@ _OF_DELEGATIONS: Final = (
     "cancellations",
     "stalls",
     "suspends",
-    "objects hoarded",
-    "forged leases refused",
 )
+_OF_RECEIPTS: Final = (
+    "repeats of answered calls",
+    "repeats of unanswered calls",
+    "first answers given again",
+    "receipts found after a refusal",
+)
+_OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "taken over")
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
+    "receipts": _OF_RECEIPTS,
     "siege": (),
     "snapshots": (),
-    "disks": (),
+    "disks": _OF_DISKS,
     "delegations": _OF_DELEGATIONS,
 }
 """Rare paths by workload."""
+_OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
+_OF_ROGUES: Final = tuple(
+    f"rogue {deed}"
+    for deed in (
+        "purposeful",
+        "haphazard",
+        "split",
+        "replay",
+        "adopt",
+        "tamper",
+        "corrupt",
+        "forged copy",
+        "unjustified",
+    )
+)
+_COMMON: Final = (*_OF_LIARS, *_OF_ROGUES, "rogue impersonate", "false rows")
+OF_THE_PAST: Final = (
+    "own lives",
+    "rumours to servers",
+    "rumours to clients",
+    "false lives",
+    "older data",
+    "no word of the past",
+    "false recalls",
+    "empty recalls",
+    "endless recalls",
+)
+LIES: Final = {
+    "ledgers": (*_COMMON, "rogue again", "false vouching"),
+    "files": _COMMON,
+    "receipts": ("forge", "answer", "claim", "rogue purposeful"),
+    "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege"),
+    "snapshots": ("twins",),
+    "disks": (*_COMMON, *OF_THE_PAST),
+    "delegations": ("forge", "answer", "claim", "hoarding", "another's lease", "forged passes"),
+}
+"""By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 
 
 class Tally:
@@ -95,6 +140,12 @@ class Tally:
         """The rare paths that no run has walked."""
         return [name for name in self._paths if not self.total[name]]
 
+    def vain(self, workload: str) -> list[str]:
+        """The lies that should have taken effect in runs of a workload and have not, or that nobody looks for."""
+        told = [name.removeprefix(TOLD) for name in self.total if name.startswith(TOLD)]
+        unknown = [lie for lie in told if not any(lie in lies for lies in LIES.values())]
+        return [lie for lie in (*LIES[workload], *unknown) if not self.total[EFFECTIVE + lie]]
+
     def lines(self) -> Iterator[str]:
         """All of it for a reader, the rare paths and the adversaries' doings apart."""
         total = self.total
@@ -106,9 +157,18 @@ class Tally:
         yield "sometimes:"
         for name in self._paths:
             yield f"{total[name] or 'never':>12}  {name}"
+        yield "lies that took effect, of those told:"
+        for lie, told, effective in self.lies():
+            yield f"{effective or 'none':>12}  {lie}, of {told}"
         yield "counters:"
         for name in sorted(set(total) - set(self._paths)):
-            yield f"{total[name]:>12}  {name}"
+            if not name.startswith((TOLD, EFFECTIVE)):
+                yield f"{total[name]:>12}  {name}"
+
+    def lies(self) -> list[tuple[str, int, int]]:
+        """Each kind that was told, how often, and how often it took effect."""
+        told = sorted(name.removeprefix(TOLD) for name in self.total if name.startswith(TOLD))
+        return [(lie, self.total[TOLD + lie], self.total[EFFECTIVE + lie]) for lie in told]
 
 
 def markdown(heads: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterator[str]:

@@ -5,8 +5,10 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import count, islice, product
 from pathlib import Path
 
 import pytest
@@ -14,9 +16,10 @@ import pytest
 from qunfs.protocol.model.errors import LocalError
 from tests.simulation import __main__ as command
 from tests.simulation import parts, results
-from tests.simulation.campaign import MODES, Campaign, in_turn
-from tests.simulation.runner import Outcome, Workers, complaint, run
-from tests.simulation.tally import Tally
+from tests.simulation.campaign import JUDGED_FROM, MODES, Campaign, in_turn
+from tests.simulation.effects import EFFECTIVE, TOLD
+from tests.simulation.runner import WORKLOADS, Outcome, Workers, complaint, run
+from tests.simulation.tally import LIES, Tally
 from tests.simulation.world import Plan
 
 ROOT = Path(__file__).parents[2]
@@ -48,7 +51,10 @@ def test_a_violation_is_named_and_replayed(violating: Outcome, capsys: pytest.Ca
     assert complaint(violating).splitlines()[0] in capsys.readouterr().out.splitlines()
 
 
-@pytest.mark.parametrize("wrong", ["--seeds 5-1", "--seeds x", "--minutes 1 -b 1", "--seed 1 --jobs 0", "", "-b 1"])
+@pytest.mark.parametrize(
+    "wrong",
+    ["--seeds 5-1", "--seeds x", "--minutes 1 -b 1", "--runs 0", "--runs 1 -b 1", "--seed 1 --jobs 0", "", "-b 1"],
+)
 def test_wrong_arguments(wrong: str) -> None:
     with pytest.raises(SystemExit) as ended:
         command.main(wrong.split())
@@ -59,7 +65,7 @@ def test_several_processes_find_the_same_in_the_same_order() -> None:
     plans = [Plan(seed) for seed in range(1, 6)]
     with Workers(2) as two:
         assert list(two.run(plans)) == [run(plan) for plan in plans]
-        assert next(iter(two.run(in_turn(1)))).plan == Plan(1), "plans without end are asked for as runs end"
+        assert next(iter(two.run(map(Plan, count(1))))).plan == Plan(1), "plans without end are asked for as runs end"
 
 
 @pytest.fixture
@@ -110,31 +116,39 @@ def test_a_campaign_counts_each_configuration_and_mode() -> None:
     for plan in (Plan(1), Plan(2), Plan(1, 1, 2, "liveness"), Plan(1, workload="files")):
         campaign.add(run(plan))
     table = list(campaign.table())
-    sieges = [f"| `-b {b} --mode {mode} --workload siege`" for b in range(1, 6) for mode in MODES]
-    losing = ("-b 1", "-b 2", "-b 1 -t 2", "-b 3", "-b 4", "-b 5")
     assert [row.split(" | ")[:3] for row in table[2:]] == [
         ["| `-b 1 --mode safety`", "2", "0"],
-        ["| `-b 1 --mode liveness`", "0", "0"],
-        ["| `-b 2 --mode safety`", "0", "0"],
-        ["| `-b 2 --mode liveness`", "0", "0"],
-        ["| `-b 1 -t 2 --mode safety`", "0", "0"],
         ["| `-b 1 -t 2 --mode liveness`", "1", "0"],
-        *([f"| `-b {b} --mode {mode}`", "0", "0"] for b in (3, 4, 5) for mode in MODES),
         ["| `-b 1 --mode safety --workload files`", "1", "0"],
-        ["| `-b 1 --mode liveness --workload files`", "0", "0"],
-        ["| `-b 2 --mode safety --workload files`", "0", "0"],
-        ["| `-b 2 --mode liveness --workload files`", "0", "0"],
-        ["| `-b 1 -t 2 --mode safety --workload files`", "0", "0"],
-        ["| `-b 1 -t 2 --mode liveness --workload files`", "0", "0"],
-        *([f"| `-b {b} --mode {mode} --workload files`", "0", "0"] for b in (3, 4, 5) for mode in MODES),
-        ["| `-b 1 --mode safety --workload snapshots`", "0", "0"],
-        *([f"| `{faults} --mode safety --workload disks`", "0", "0"] for faults in losing),
-        *([f"| `-b {b} --mode safety --workload delegations`", "0", "0"] for b in (1, 2, 3)),
-        *([siege, "0", "0"] for siege in sieges),
         ["| all", "4", "0"],
     ]
     for workload, path in (("ledgers", "inline_repair"), ("files", "told STALE")):
         assert sum(row.startswith(f"| {path} | ") for row in campaign.sometimes(workload)) == 1
+
+
+@pytest.mark.parametrize("b_max", [3, 5])
+def test_a_campaign_has_every_workload_in_both_modes_with_every_b(b_max: int) -> None:
+    plans = list(islice(in_turn(77, b_max), JUDGED_FROM))
+    assert [plan.seed for plan in plans] == list(range(77, 77 + JUDGED_FROM))
+    assert {(p.workload, p.mode, p.b) for p in plans} == set(product(WORKLOADS, MODES, range(1, 1 + b_max)))
+
+
+@pytest.mark.parametrize(("workload", "vain"), [("disks", "own lives"), ("disks", "forge"), ("files", "new"), ("", "")])
+def test_a_campaign_fails_in_which_a_lie_never_took_effect(
+    workload: str, vain: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Even if it did in another workload, or is in nobody's list; but not a campaign that is too short to tell."""
+
+    def pretend(plan: Plan) -> Outcome:
+        seen = Counter(kind + lie for lie in LIES[plan.workload] for kind in (TOLD, EFFECTIVE))
+        if plan.workload == workload:
+            seen[TOLD + vain], seen[EFFECTIVE + vain] = 1, 0
+        return Outcome(plan, None, 1, 1, 1, 1.0, seen)
+
+    monkeypatch.setattr("tests.simulation.runner.run", pretend)
+    assert command.main(["--runs", str(JUDGED_FROM - 1)]) == 0
+    assert command.main(["--runs", str(JUDGED_FROM)]) == (1 if vain else 0)
+    assert capsys.readouterr().out.endswith(f"mending: {vain} ({workload})\n" if vain else "took effect.\n")
 
 
 def test_what_no_run_saw_is_named(violating: Outcome) -> None:
@@ -176,6 +190,7 @@ def test_the_document(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "## Seeds",
         "| all | ",
         "| inline_repair | ",
+        "## Lies",
         "## Controls",
         "`-b 2 --mode safety --malevolent 3`",
         "`-b 1 --mode safety --malevolent 2 --workload files`",

@@ -19,6 +19,7 @@ def test_delegations_keep_their_promises() -> None:
             assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
             tally.add(outcome)
     assert [path for path in ("groups", *PATHS["delegations"]) if not tally.total[path]] == [], "no run saw these"
+    assert tally.vain("delegations") == [], "these lies never took effect"
 
 
 def test_a_seed_repeats_itself() -> None:

@@ -2,14 +2,19 @@
 
 import os
 
-from tests.simulation.runner import Workers, complaint
-from tests.simulation.tally import Tally
-from tests.simulation.world import Plan
+import pytest
+
+from tests.simulation import disks, life_liars
+from tests.simulation.campaign import MODES
+from tests.simulation.effects import EFFECTIVE, TOLD
+from tests.simulation.runner import Workers, complaint, run
+from tests.simulation.tally import OF_THE_PAST, PATHS, Tally
+from tests.simulation.world import Plan, World
 
 
 def test_lost_disks_cost_nothing() -> None:
-    plans = [Plan(seed, workload="disks") for seed in range(1000, 1018)]
-    plans += [Plan(seed, 2, 3, workload="disks") for seed in range(1000, 1008)]
+    plans = [Plan(seed, mode=mode, workload="disks") for seed in range(1000, 1014) for mode in MODES]
+    plans += [Plan(seed, 2, 3, mode, workload="disks") for seed in range(1000, 1003) for mode in MODES]
     tally = Tally()
     with Workers(len(os.sched_getaffinity(0))) as workers:
         for outcome in workers.run(plans):
@@ -18,3 +23,50 @@ def test_lost_disks_cost_nothing() -> None:
     assert tally.total["disks lost"] > 100
     assert tally.total["taken over"] > 100
     assert tally.total["operations completed"] > 400
+    assert [path for path in PATHS["disks"] if not tally.total[path]] == []
+    assert [lie for lie in tally.vain("disks") if lie in OF_THE_PAST] == []
+
+
+def _with_a_liar(seeds: int = 8) -> Tally:
+    return Tally(run(Plan(seed, malevolent=1, workload="disks")) for seed in range(seeds))
+
+
+def test_lives_that_nobody_hears_of_take_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such as those whose numbers are off by one."""
+    monkeypatch.setattr(life_liars, "WAYS", ("own lives", "rumours"))
+    heard = _with_a_liar(4).total
+    assert heard[EFFECTIVE + "own lives"]
+    assert heard[EFFECTIVE + "rumours to servers"]
+    assert heard["disks lost beside b liars"]
+    now = life_liars.LifeLiar._now
+    monkeypatch.setattr(life_liars.LifeLiar, "_now", lambda self: now(self) + 3)
+    unheard = _with_a_liar(4)
+    assert unheard.total[TOLD + "own lives"]
+    assert {"own lives", "rumours to servers"} <= set(unheard.vain("disks"))
+
+
+def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disks, "lives_max", lambda seconds: 0)
+    said = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(20))
+    assert next(filter(None, said)).startswith("lives: ")
+
+
+def test_servers_that_learn_are_among_the_t_that_are_faulty() -> None:
+    """With t stopped beside them there is no quorum."""
+    world = disks.DisksWorld(Plan(1002, 1, 2, "liveness", 0, workload="disks"))
+    world._calm()
+    world._wait_until(lambda: not world._learners(), "servers do not start")
+    world._forgetful[0].lose_disk()
+    world._stop_servers()
+    assert [server.index != 0 for server in world._forgetful if server.is_stopped] == [True]
+
+
+def test_a_server_that_is_stopped_for_good_does_not_come_back_from_an_earlier_crash() -> None:
+    world = World(Plan(1000, malevolent=0))
+    for server in world.servers:
+        server.crash()
+    world._calm()
+    world._stop_servers()
+    while world.clock.step():
+        pass
+    assert sum(not server.up for server in world.servers) == 1

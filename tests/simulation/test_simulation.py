@@ -71,6 +71,8 @@ def test_safety(workers: Workers, b: int, t: int | None, seeds: range) -> None:
     """Arbitrary faults; and clients find out who lies."""
     tally = _sound(workers, [Plan(seed, b, t) for seed in seeds])
     assert not tally.never(), "no run saw these"
+    if len(seeds) >= 700:
+        assert tally.vain("ledgers") == [], "these lies never took effect"
     assert [found for found in FOUND_OUT if not tally.total[found]] == [], "no run saw these"
 
 

@@ -1,6 +1,7 @@
 """A version store and a replica that report what they do, so that oracles need not reach into them."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
@@ -13,6 +14,7 @@ from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import Building, Difference, MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.simulation.effects import Lie
 
 State = tuple[tuple[bytes, bytes], ...]
 NOTHING: Final[Mapping[int, Mapping[bytes, bytes]]] = {}
@@ -100,11 +102,18 @@ class WatchedReplica(Replica):
         rights: Mapping[int, Rights],
         limits: Limits,
         stepped: Callable[[int, bytes, Sequence[Change], Sequence[Send]], None],
+        lied_to: Callable[[Lie], AbstractContextManager[None]],
     ) -> None:
         super().__init__(server, quorums, authenticator, registry, store, rights, limits)
-        self._changes_of, self._stepped = store, stepped
+        self._changes_of, self._stepped, self._lied_to = store, stepped, lied_to
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
+        if not isinstance(payload, Lie):
+            return self._step(origin, payload, now, wall_ns)
+        with self._lied_to(payload):
+            return self._step(origin, payload, now, wall_ns)
+
+    def _step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         before, answered, counted = len(self._changes_of.changes), self.counters["answered"], self._counted()
         sends = super().step(origin, payload, now, wall_ns)
         changes = self._changes_of.changes[before:]

@@ -12,6 +12,7 @@ from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.clients import CROWD, ClientNode
 from tests.simulation.clock import Clock
+from tests.simulation.effects import Effects
 from tests.simulation.journal import Journal
 from tests.simulation.justified import Justification
 from tests.simulation.liars import Liar
@@ -71,6 +72,8 @@ class World:
         self.clock = Clock()
         self._trace = trace
         self.seen: Counter[str] = Counter()
+        self.effects = Effects(self.seen)
+        self._newcomers = 0
         self.conspiracy: dict[LogicalTimestamp, Candidate] = {}
         """Records that rogues want adopted and that liars therefore vouch for."""
         self.quorums = recursive_threshold(plan.levels) if plan.levels else threshold(plan.b, plan.t)
@@ -317,22 +320,25 @@ class World:
 
     # ---- liveness
 
+    def _calm(self) -> None:
+        """No new faults from here on, and servers that have crashed come back."""
+        self._faults_on = False
+        self.network.heal()
+        for server in self.servers:
+            if isinstance(server, BenignServer):
+                server.restart()
+
     def _isolate(self) -> None:
         """Faults stop; t servers stay faulty; one correct client alone must get everything done.
 
         First one that has seen all of it, with what it holds and suspects, and then one that knows nothing.
         """
-        self._faults_on = False
-        self.network.heal()
+        self._calm()
         old = self._survivor_chance.choice([client for client in self.clients if not client.read_only])
         for client in self.clients:
             if client is not old:
                 client.crash()
-        for server in self.servers:
-            if isinstance(server, BenignServer):
-                server.restart()
-        for index in self._choose_crashed():
-            self._stop(self.servers[index])
+        self._stop_servers()
         self.trace(f"from here on {old.address} is alone")
         self.clients = [old]
         self._await(old)
@@ -343,22 +349,27 @@ class World:
     def _newcomer(self) -> ClientNode:
         """A client that knows nothing and is alone."""
         self.trace("from here on a new client is alone")
-        client = self.CLIENT(self, ISOLATED, 0, loops=0)
+        client = self.CLIENT(self, ISOLATED, self._newcomers, loops=0)
+        self._newcomers += 1
         self.clients = [client]
         client.start()
         return client
 
-    def _choose_crashed(self) -> list[int]:
-        malevolent, benign = sorted(self.oracles.malevolent), self.oracles.benign
-        if not self.plan.levels:
-            spare = self.plan.t if self.plan.t is not None else self.plan.b
-            return self.chance.sample(benign, spare - len(malevolent))
-        return self._as_many_as(malevolent, benign, self.quorums.exceeds_faulty)[len(malevolent) :]
+    def _faulty(self) -> list[int]:
+        """The servers that count among the t that may be."""
+        return [s.index for s in self.servers if not isinstance(s, BenignServer) or s.is_faulty()]
 
-    def _stop(self, server: BenignServer | Liar) -> None:
-        self.trace(f"{server.address} stops for good")
-        server.up = False
-        server.drop_links()
+    def _stop_servers(self) -> None:
+        """For good, and as many as may be faulty beside those that are."""
+        faulty = self._faulty()
+        others = [index for index in self.oracles.benign if index not in faulty]
+        if self.plan.levels:
+            chosen = self._as_many_as(faulty, others, self.quorums.exceeds_faulty)[len(faulty) :]
+        else:
+            chosen = self.chance.sample(others, max(0, self.quorums.t - len(faulty)))
+        for server in self.servers:
+            if server.index in chosen and isinstance(server, BenignServer):
+                server.stop()
 
     def _tasks(self, chance: Random) -> Sequence[tuple[Any, ...]]:
         tasks: list[tuple[str, tuple[int, ...]]] = []
