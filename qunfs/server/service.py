@@ -83,6 +83,7 @@ class Service:
         durability: Durability,
         factory: ReplicaFactory,
         shunned: Mapping[Peer, float] = MappingProxyType({}),
+        reads: int = 0,
     ) -> None:
         """``shunned``: until when, by the monotonic clock, certain peers are refused."""
         self._cluster, self._server, self._store, self._durability = cluster, server, store, durability
@@ -99,8 +100,8 @@ class Service:
         self.registers = RegisterService(cluster, server, durability)
         self._lost = self._replica.patience.lost
         """Clients that ask for too much: the replica adds them."""
-        self._reads = 0
-        """How often cluster.toml has been read again."""
+        self.reads = reads
+        """How often this process has read cluster.toml again."""
         self._links: dict[int, Connection] = {}
         self._origins: dict[Connection, Origin] = {}
         self._next_link = 1
@@ -129,8 +130,13 @@ class Service:
         return self._cluster
 
     def begin(self) -> None:
-        """Have the replica ask the others first what they know of it."""
+        """Have the replica ask the others first what they know of it.  Raises Outdated."""
+        self._take_place()
         self._replica.begin()
+
+    def _take_place(self) -> None:
+        """Raises Outdated if the data is that of a server which this one replaces."""
+        self._store.take_place(self._cluster.servers[self._server].replacement)
 
     def status(self) -> dict[str, Any]:
         """What the replica says about itself."""
@@ -210,7 +216,7 @@ class Service:
 
     def _read_again(self) -> None:
         """Go on by what cluster.toml says now, or as before when that cannot be."""
-        self._reads += 1
+        self.reads += 1
         refused = None
         try:
             self._take_over(successor(self._cluster))
@@ -219,6 +225,7 @@ class Service:
             refused = str(error)
             log.error("server %d goes on by version %d: %s", self._server, self._cluster.version, refused)
         self._give_word(refused)
+        self._take_place()
 
     def _take_over(self, new: Cluster) -> None:
         """Raises LocalError, and then nothing has changed."""
@@ -242,7 +249,7 @@ class Service:
     def _give_word(self, refused: str | None = None) -> None:
         """Report the outcome of a reload to whoever sent SIGHUP."""
         try:
-            give_word(self._cluster, self._server, Word(os.getpid(), self._reads, self._cluster.version, refused))
+            give_word(self._cluster, self._server, Word(os.getpid(), self.reads, self._cluster.version, refused))
         except OSError as error:
             log.warning("%s: cannot write there: %s", self._cluster.run_directory, error.strerror)
 
@@ -465,6 +472,8 @@ class _CarriedOver:
         self.cluster = cluster
         """The last version that it took over: the first one may have keys that were revoked since."""
         self.shunned: dict[Peer, float] = {}
+        self.reads = 0
+        """Whoever has asked for a reload waits for a word with more of them than before."""
         self.on_service: Callable[[Service], None] | None = None
         self.on_reload: Callable[[Cluster], None] | None = None
 
@@ -517,7 +526,7 @@ def _run_once(
     service = None
     closing = ExitStack()  # in "finally", mypyc would take it for granted that there is a service
     try:
-        service = Service(cluster, server, store, durability, replica_factory, carried.shunned)
+        service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
         closing.callback(service.registers.close)
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
@@ -530,7 +539,7 @@ def _run_once(
         clean = True
     except (Outdated, Stumbled):
         assert service is not None
-        carried.cluster = service.cluster
+        carried.cluster, carried.reads = service.cluster, service.reads
         service.close()
         raise
     except DataLost:

@@ -1,0 +1,24 @@
+"""A server that is replaced on the machine which still has its data does not go on with that."""
+
+from qunfs import processes, reloading
+from qunfs.bench.system import temporary_replicas
+from qunfs.cli.asking import ask
+from qunfs.cluster import changing
+from tests.support.programs import eventually
+
+
+def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
+    with temporary_replicas(0, "async") as system:
+        made = system.cluster
+        eventually(lambda: ask(made, None)[0], lambda answer: answer and "stage" not in answer)
+
+        made = changing.rotate_server(made.directory, 0, None, anew=True)
+        reloading.reload(made, 0)
+        eventually((made.server_directory(0) / "data.old1").exists)
+        pid = eventually(lambda: ask(made, None)[0])["pid"]
+        assert reloading.last_word(made, 0, pid) == reloading.Word(pid, 1, 2), "a slow reload would wait for ever"
+
+        processes.stop(made, [0])
+        made = changing.rotate_server(made.directory, 0, None, anew=True)
+        processes.start_and_wait(made, [0], ["--durability", "async"])
+        assert (made.server_directory(0) / "data.old2").exists()
