@@ -42,6 +42,7 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     deploy(Kind.SYSTEMD, made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
     assert len(units) == 6
+    assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
     assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[-1].read_text()
     assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
     tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
