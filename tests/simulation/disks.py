@@ -31,6 +31,8 @@ COPIED: Final = 0.3
 """How likely a disk is put back from a copy, if there is one that others know to be old."""
 STRAINED: Final = 0.5
 """The share of runs with fewer than t liars in which t servers may be without their past all the same."""
+REPLACED: Final = 0.5
+"""The share of runs with liars in which one is replaced at the end."""
 TRUCE_AFTER_S: Final = 1.0
 MARK_EVERY_S: Final = 0.3
 COPIES_KEPT: Final = 5
@@ -200,7 +202,7 @@ class DisksWorld(World):
     def _lose_one(self) -> None:
         if not self._faults_on:
             return
-        lacking = [s for s in self._forgetful if s.index in self.oracles.forgotten]
+        lacking = [s for s in self._forgetful if s.is_faulty()]
         candidates = self._forgetful
         if len(lacking) >= self._lost_max:
             few = len(lacking) == self._lost_max  # more at the very beginning
@@ -239,9 +241,24 @@ class DisksWorld(World):
             client.crash()
         self._calm()
         self._have_all_learn()
+        self.clients[0].crash()
+        if self._liars and self._disks.random() < REPLACED:
+            self._replace(self._liars[0])
         if self.plan.mode == "liveness":
             self._stop_servers()
-            self._complete_alone(self.clients[0], self._tasks(self.chance))
+            self._complete_alone(self._newcomer(), self._tasks(self.chance))
+
+    def _replace(self, liar: LifeLiar) -> None:
+        """Its successor learns all that is established, whatever the liar has had the others note of itself."""
+        successor = liar.be_replaced()
+        for server in self._forgetful:
+            server.replica.renewed(liar.index)
+            server.schedule_tick()
+        self._wait_until(lambda: not liar.is_faulty(), "a liar's successor does not learn")
+        for obj in self.objects:
+            if not successor.store.history(obj).holds(self.oracles.established[obj][-1].src):
+                raise Violation(f"disks: the successor of {liar.address} serves without having learnt {obj:x}")
+        self.seen["liars replaced"] += 1
 
     def _have_all_learn(self) -> None:
         """A new client settles what was left half done, and that must be enough."""
@@ -250,8 +267,9 @@ class DisksWorld(World):
         self._wait_until(lambda: not self._learners(), "servers do not learn what they lack")
 
     def _learners(self) -> dict[int, object]:
-        """The servers that run and are not whole, with how far they are."""
-        return {s.index: s.replica._beginning.progress() for s in self._forgetful if s.up and not s.is_whole()}
+        """The servers that are to run and are not whole, with how far they are."""
+        learners = [s for s in self._forgetful if not s.is_stopped and not s.is_whole()]
+        return {s.index: s.replica._life.progress() for s in learners}
 
     def _wait_until(self, is_so: Callable[[], bool], otherwise: str) -> None:
         since = self.clock.now

@@ -84,6 +84,10 @@ class Liar(Server):
         lives = ("twins",) if self.twins else ()
         return f"{'+'.join(self.vices + lives)} honesty {self.honesty}"
 
+    def is_faulty(self) -> bool:
+        """Whether it counts among the t that may be."""
+        return True
+
     def _become(self, persona: str) -> None:
         self.twins = persona == "twins"
         self.vices = () if self.twins else (persona,)

@@ -12,9 +12,12 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Recall, RecallReply, Reply, ToServer, Type
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.replica.life_numbers import LIFE_STEP, MARK_BITS, life_after
+from qunfs.protocol.replica.startup import HAS_PAST
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
+from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.liars import Liar
 from tests.simulation.network import Link
+from tests.simulation.watched import WatchedStore
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -35,6 +38,7 @@ class LifeLiar(Liar):
         """Whether it does as a correct server does, for now."""
         self.claimed: set[int] = set()
         """The numbers of the lives that it has said it begins."""
+        self.is_replaced = False
         self._withheld_from: dict[int, ToServer] = {}
 
     def _choose_character(self) -> None:
@@ -60,10 +64,29 @@ class LifeLiar(Liar):
 
     def call_truce(self, keeps_truce: bool) -> None:
         """Stop lying, or begin again."""
-        if keeps_truce != self.keeps_truce:
+        if keeps_truce != self.keeps_truce and not self.is_replaced:
             self.keeps_truce = keeps_truce
             self.world.trace(f"{self.address} {'keeps a truce' if keeps_truce else 'lies again'}")
             self.tell_clients(LivesReply(self._lives[0]._lives.numbers()).pack())
+
+    def be_replaced(self) -> Replica:
+        """A correct server with an empty disk takes its place, and is returned.  Other oracles do not watch that."""
+        world = self.world
+        world.trace(f"{self.address} is replaced")
+        self.drop_links()
+        self.is_replaced = self.keeps_truce = True
+        store = WatchedStore(MemoryRows(), world.limits, world.genesis)
+        store.set_note(HAS_PAST, b"1")
+        successor = Replica(
+            self.index, world.quorums, self.authenticator, world.registry, store, world.rights, world.limits
+        )
+        self._stores, self._lives = [store], [successor]
+        successor.begin()
+        self.schedule_tick()
+        return successor
+
+    def is_faulty(self) -> bool:
+        return not self.is_replaced or self._lives[0]._beginning is not None
 
     def _handle(self, origin: Origin, payload: bytes) -> None:
         life = self._lives[0 if self.keeps_truce else origin.principal % len(self._lives)]
@@ -161,7 +184,7 @@ class LifeLiar(Liar):
         if chance.random() < 0.8:  # only then is it asked what it holds
             lives[asker] = known[asker]
         is_older = "older" in self.ways and chance.random() < 0.5
-        return "older data" if is_older else "false lives", BeginReply(is_older, tuple(lives))
+        return "older data" if is_older else "false lives", BeginReply(is_older, tuple(lives), chance.random() < 0.5)
 
     def _of_objects(self, message: Recall) -> tuple[str, Reply]:
         if "first" in self.ways and not message.objects:

@@ -55,7 +55,7 @@ _OF_RECEIPTS: Final = (
     "first answers given again",
     "receipts found after a refusal",
 )
-_OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "taken over")
+_OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "liars replaced", "taken over")
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,

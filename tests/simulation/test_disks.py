@@ -4,6 +4,8 @@ import os
 
 import pytest
 
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.running import _in_child
 from tests.simulation import disks, life_liars
 from tests.simulation.campaign import MODES
 from tests.simulation.effects import EFFECTIVE, TOLD
@@ -15,6 +17,7 @@ from tests.simulation.world import Plan, World
 def test_lost_disks_cost_nothing() -> None:
     plans = [Plan(seed, mode=mode, workload="disks") for seed in range(1000, 1014) for mode in MODES]
     plans += [Plan(seed, 2, 3, mode, workload="disks") for seed in range(1000, 1003) for mode in MODES]
+    plans += [Plan(seed, malevolent=1, workload="disks") for seed in (2013, 2023)]
     tally = Tally()
     with Workers(len(os.sched_getaffinity(0))) as workers:
         for outcome in workers.run(plans):
@@ -27,7 +30,7 @@ def test_lost_disks_cost_nothing() -> None:
     assert [lie for lie in tally.vain("disks") if lie in OF_THE_PAST] == []
 
 
-def _with_a_liar(seeds: int = 8) -> Tally:
+def _with_a_liar(seeds: int) -> Tally:
     return Tally(run(Plan(seed, malevolent=1, workload="disks")) for seed in range(seeds))
 
 
@@ -49,6 +52,21 @@ def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(disks, "lives_max", lambda seconds: 0)
     said = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(20))
     assert next(filter(None, said)).startswith("lives: ")
+
+
+def _first_violation(name: str) -> tuple[str, str] | None:
+    MUTANTS[name].apply()
+    violations = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(40))
+    return next(((name, violation) for violation in violations if violation), None)
+
+
+@pytest.mark.parametrize(
+    ("name", "why"), [("successors_are_new", "without having learnt"), ("one_word_renews_a_server", "has lost nothing")]
+)
+def test_the_oracles_notice(name: str, why: str) -> None:
+    found = _in_child(_first_violation, (name,), 600, "the simulator")
+    assert found is not None
+    assert why in found[1]
 
 
 def test_servers_that_learn_are_among_the_t_that_are_faulty() -> None:

@@ -357,7 +357,7 @@ class World:
 
     def _faulty(self) -> list[int]:
         """The servers that count among the t that may be."""
-        return [s.index for s in self.servers if not isinstance(s, BenignServer) or s.is_faulty()]
+        return [s.index for s in self.servers if s.is_faulty()]
 
     def _stop_servers(self) -> None:
         """For good, and as many as may be faulty beside those that are."""
