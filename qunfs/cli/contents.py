@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.cli.enable_contents import enable
+from qunfs.cli.litter import litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.superuser import superuser_of
 from qunfs.protocol.model.errors import LocalError
@@ -82,8 +83,9 @@ def gc(
     loaded, name = _replicated(directory, client, changes=True)
     done = run(loaded, name, wait, lambda survey, _: collect(survey, seconds * 10**9, dry_run))
     if as_json:
-        reports.print_json(done, dry_run=dry_run, grace_s=seconds)
+        reports.print_json(done, dry_run=dry_run, grace_s=seconds, litter=litter_objects(loaded, done.litter))
     else:
+        reports.tell_litter(loaded, done.litter)
         reports.tell_collected(done, grace, dry_run)
     if done.left_out:
         raise typer.Exit(EXIT_LEFT)
@@ -124,8 +126,10 @@ def scrub(
         raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/dump.md)")
     done = run_scrub(loaded, name, wait, quick=quick, dry_run=dry_run, source=old)
     if as_json:
-        reports.print_json(done, dry_run=dry_run, lost=[path for _, path in done.lost])
+        lost = [path for _, path in done.lost]
+        reports.print_json(done, dry_run=dry_run, lost=lost, litter=litter_objects(loaded, done.litter))
     else:
+        reports.tell_litter(loaded, done.litter)
         reports.tell_scrubbed(done)
     if done.short or done.lost or done.troubles():
         raise typer.Exit(EXIT_LEFT)

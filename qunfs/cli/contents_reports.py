@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING
 
 from rich.filesize import decimal as size
 
+from qunfs.cli.litter import litter_lines
 from qunfs.cli.output import counted
 from qunfs.cli.screen import columns
 
 if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
     from qunfs.upkeep.collecting import Collected
     from qunfs.upkeep.pushing import Pushed
     from qunfs.upkeep.scrubbing import Scrubbed
@@ -25,6 +27,12 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
     """Figures and plain texts."""
     cells = [[cell if isinstance(cell, str) else f"{cell:,}" for cell in row] for row in rows]
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
+
+
+def tell_litter(loaded: "Cluster", litter: Mapping[int, int]) -> None:
+    """The clients that have littered."""
+    for line in litter_lines(loaded, litter):
+        print(line)
 
 
 def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:

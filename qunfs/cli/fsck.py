@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.litter import litter_lines, litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
 from qunfs.cli.streams import flush_output
@@ -70,8 +71,9 @@ def fsck(
         progress.clear()
         if report is None:
             raise KeyboardInterrupt
+        report.notes += litter_lines(loaded, report.litter)
         if as_json:
-            print(json.dumps(as_object(report), indent=2))
+            print(json.dumps(as_object(report) | {"litter": litter_objects(loaded, report.litter)}, indent=2))
         else:
             _tell(report)
         flush_output()

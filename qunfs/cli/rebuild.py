@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
 from qunfs.cli.superuser import rarely, run_as, superuser_of
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
     from qunfs.driver.client import QuClient
     from qunfs.nfs.service import MetadataService
+    from qunfs.protocol.model.quorum import QuorumSystem
 
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
@@ -80,17 +82,20 @@ def rebuild(
     progress = Status()
     show = rarely(progress)
 
-    async def follow(core: "QuClient", _service: "MetadataService") -> int:
-        return await _follow(core, server, show)
+    async def follow(core: "QuClient", _service: "MetadataService") -> tuple[int, dict[int, int]]:
+        return await _follow(core, loaded.quorums, server, show)
 
     try:
-        learnt = run_as(loaded, name, wait, show, follow)
+        done = run_as(loaded, name, wait, show, follow)
     except BaseExceptionGroup as group:
         raise main_error(group) from group
     finally:
         progress.clear()
-    if learnt is None:
+    if done is None:
         raise KeyboardInterrupt
+    learnt, litter = done
+    for line in litter_lines(loaded, litter):
+        say(line)
     say(f"server {server} knows everything that it should" + (f": it has learnt {learnt:,} objects" if learnt else ""))
     if loaded.replicates_contents:
         _fill_blocks(loaded, server, name, wait)
@@ -141,26 +146,32 @@ def _forget(loaded: "Cluster", server: int) -> None:
             say("its registers are not rebuilt: it counts as faulty for each until that is written again")
 
 
-async def _follow(core: "QuClient", server: int, show: "Callable[[str], None]") -> int:
-    """Wait until a server is whole, and settle what it cannot; how many objects it has learnt."""
+async def _follow(
+    core: "QuClient", quorums: "QuorumSystem", server: int, show: "Callable[[str], None]"
+) -> tuple[int, dict[int, int]]:
+    """Wait until a server is whole, and settle what it cannot; how many objects it has learnt, and who had littered."""
     import trio
 
     from qunfs.cli.learners import figure, progress
     from qunfs.fsck.lagging import refresh
+    from qunfs.fsck.litter import Litter
 
     learnt, heard = 0, trio.current_time()
+    litter, others = Litter(core, quorums), [other for other in range(quorums.n) if other != server]
     while True:
         answer: dict[str, Any] | None = await core.server_status(server)
         if answer is None:
             if trio.current_time() - heard > SILENT_S_MAX:
                 raise LocalError(f"server {server} does not answer: start it, or see its log")
         elif "stage" not in answer:
-            return learnt
+            return learnt, litter.by_client()
         else:
             heard = trio.current_time()
             learnt = max(learnt, int(figure(answer, "objects_learnt")))
             show(progress(server, answer))
             unsettled = answer.get("unsettled")
             if answer.get("learnt_part") == 1 and isinstance(unsettled, list | tuple):
-                await refresh(core, [obj for obj in unsettled if type(obj) is int], lambda _done, _of: None)
+                objects = sorted({obj for obj in unsettled if type(obj) is int and obj > 0})
+                await litter.examine(objects, others)
+                await refresh(core, objects, lambda _done, _of: None)
         await trio.sleep(LOOK_S)

@@ -3,31 +3,36 @@
 An object counts as being there when more replicas list it than can lie.  As an operation needs a quorum only, most
 replicas lack some versions: that is as it should be, and is counted and no more.  That a replica gives the same version
 another state than more of them than can lie is a contradiction.
+
+The lists are gone through at the pace of a quorum.  Of a list that is much denser than those, parts are skipped: it is
+a liar's, or full of what a client has sent to few replicas, and nobody can tell which.
 """
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
 
 import trio
 
 from qunfs.fsck.findings import Fault, Kind, ReplicaState
+from qunfs.fsck.histories import PATIENCE_S, Replicas
+from qunfs.fsck.litter import Litter
 from qunfs.objects.ids import is_valid
-from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Listed, Reply, Roll, RollReply, Status
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
 
-PATIENCE_S: Final = 10.0
-"""How long a replica may take for a page; one that is stopped or full of work is then done without."""
+__all__ = ["BUSY_MAX_S", "EXAMPLES_MAX", "PATIENCE_S", "UNVOUCHED_MAX", "Census", "Replicas"]
+
 BUSY_MAX_S: Final = 10.0
 """How long it may say for one page that it has had enough of such questions: a correct one has moments later."""
+_AGAIN_S: Final = 60.0
+"""After so long, one that was done without is asked again.  Else a liar's endless list could be needed for a quorum."""
 
 UNVOUCHED_MAX: Final = 65_536
-"""Objects that one replica lists alone, in excess of which it is not listened to any more: a liar could go on for ever.
-A correct one can have some: updates that nobody completed, of a client that crashed or means mischief."""
+"""Has no effect.  Kept for programs that import it."""
 
 EXAMPLES_MAX: Final = 5
 _DUE_MAX: Final = 100_000
@@ -38,16 +43,8 @@ _UNSEEN_MAX: Final = 10_000
 
 _BUSY_S: Final = 0.05
 _PAGE: Final = DEFAULT_LIMITS.roll_entries_max
-
-
-class Replicas(Protocol):
-    """The replicas one by one, as the driver reaches them."""
-
-    async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
-        """What a server, which may lie, replies; None when it does not in time."""
-
-    def findings(self) -> list[Finding]:
-        """What speaks against servers."""
+_END: Final = (1 << 64) - 1
+"""The last id."""
 
 
 async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
@@ -69,46 +66,47 @@ class _Stream:
 
     def __init__(self, replicas: Replicas, server: int) -> None:
         self._replicas, self.server = replicas, server
-        self._page: list[Listed] = []
-        self._after = 0
-        self._more = True
-        self.unvouched = 0
+        self._ahead: deque[Listed] = deque()
+        self.reach = 0
+        """Up to which id its list is known."""
         self.failed: str | None = None
+        self._again_at = 0.0
 
     @property
-    def empty(self) -> bool:
-        """Whether a page has to be fetched before the next object is known."""
-        return not self._page and self._more and self.failed is None
+    def end_of_page(self) -> int:
+        """Up to which id the next page goes."""
+        return self._ahead[_PAGE - 1].obj if len(self._ahead) > _PAGE else self.reach
 
-    @property
-    def head(self) -> Listed | None:
-        """The next object."""
-        return self._page[-1] if self._page else None
-
-    def take(self) -> Listed:
-        """The next object, which is then behind."""
-        return self._page.pop()
+    def take(self, end: int) -> Iterator[Listed]:
+        """Its objects up to an id, as far as they are known.  The list goes on behind that id."""
+        self.reach = max(self.reach, end)
+        while self._ahead and self._ahead[0].obj <= end:
+            yield self._ahead.popleft()
 
     def stop(self, why: str) -> None:
-        """Listen to it no more."""
-        self.failed, self._page = why, []
+        """Do without it for a while."""
+        self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
 
-    async def fetch(self) -> None:
-        """Get the next page."""
-        reply = await _answer(self._replicas, self.server, Roll(self._after, _PAGE))
+    async def fill(self) -> None:
+        """Get two pages ahead.  What quorums hold cannot make one list twice as dense as those of a quorum."""
+        if trio.current_time() >= self._again_at:
+            self.failed = None
+        while len(self._ahead) < 2 * _PAGE and self.reach < _END and self.failed is None:
+            await self._fetch()
+
+    async def _fetch(self) -> None:
+        reply = await _answer(self._replicas, self.server, Roll(self.reach, _PAGE))
         if isinstance(reply, str):
             self.stop(reply)
         elif reply.status is not Status.ANSWERED:
             self.stop("it refused to list its objects")
-        elif reply.listed and reply.listed[0].obj <= self._after:
+        elif reply.listed and reply.listed[0].obj <= self.reach:
             self.stop("it listed objects that were not asked for")
         elif reply.more and len(reply.listed) < _PAGE:
             self.stop("it listed fewer objects than it should have")
         else:
-            self._page = list(reversed(reply.listed))
-            self._more = reply.more
-            if reply.listed:
-                self._after = reply.listed[-1].obj
+            self._ahead += reply.listed
+            self.reach = reply.listed[-1].obj if reply.more else _END
 
 
 class Census:
@@ -120,9 +118,13 @@ class Census:
         quorums: QuorumSystem,
         on_progress: Callable[[str], None],
         on_unsettled: Callable[[int], None] | None = None,
+        on_used: Callable[[int, LogicalTimestamp], None] | None = None,
     ) -> None:
-        """``on_unsettled`` gets each object that is there although no quorum lists the same version of it."""
-        self._on_unsettled = on_unsettled
+        """``on_unsettled`` gets each object that is there although no quorum lists the same version of it.
+
+        ``on_used`` gets each id of the namespace unless a quorum has nothing of it, and a version that has no state.
+        """
+        self._on_unsettled, self._on_used = on_unsettled, on_used
         self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
@@ -133,6 +135,14 @@ class Census:
         """(object, replica) where the replica gave the version of more than can lie another state."""
         self.examples: list[list[int]] = [[] for _ in range(quorums.n)]
         self.failures: dict[int, str] = {}
+        self.skipped: set[int] = set()
+        """The replicas of whose lists parts were skipped."""
+        self.litter = Litter(replicas, quorums)
+
+    @property
+    def answering(self) -> list[int]:
+        """The replicas that have not been left out."""
+        return [server for server in range(self._quorums.n) if server not in self.failures]
 
     async def take(self, add: Callable[[Sequence[int]], None]) -> None:
         """Go through all lists; ``add`` gets the ids of objects of the namespace that are there, some at a time.
@@ -140,46 +150,43 @@ class Census:
         Raises LocalError when fewer than a quorum of replicas have listed theirs: some objects may be unknown then.
         """
         streams = [_Stream(self._replicas, server) for server in range(self._quorums.n)]
-        there: list[int] = []
-        count = 0
-        while True:
-            async with trio.open_nursery() as nursery:
-                for stream in streams:
-                    if stream.empty:
-                        nursery.start_soon(stream.fetch)
-            while not any(stream.empty for stream in streams):
-                heads = {stream.server: stream.head for stream in streams if stream.head is not None}
-                if not heads:
-                    break
-                obj = min(listed.obj for listed in heads.values())
-                listings = {server: listed for server, listed in heads.items() if listed.obj == obj}
-                for server in listings:
-                    streams[server].take()
-                if self._weigh(obj, listings, streams):
-                    there.append(obj)
-                count += 1
-                if count % 10_000 == 0:
-                    self._on_progress(f"{count} objects listed")
-            if len(there) >= _PAGE:
-                add(there)
-                there = []
-            if not any(stream.empty or stream.head for stream in streams):
-                break
-        add(there)
-        self._finish(streams)
+        end = count = 0
+        while end < _END:
+            await self._fill(streams)
+            end = self._end_of_step(streams)
+            reach = {stream.server: stream.reach for stream in streams}
+            self.skipped.update(server for server in self.answering if reach[server] < end)
+            step: defaultdict[int, dict[int, Listed]] = defaultdict(dict)
+            for stream in streams:
+                for listed in stream.take(end):
+                    step[listed.obj][stream.server] = listed
+            add([obj for obj in sorted(step) if self._weigh(obj, step[obj], [s for s in reach if reach[s] >= obj])])
+            count += len(step)
+            self._on_progress(f"{count} objects listed")
+        for server in self.answering:
+            self.states[server].answered = True
+        await self.litter.examine_listed(self.answering)
 
-    def _finish(self, streams: Sequence[_Stream]) -> None:
-        for stream in streams:
-            self.states[stream.server].answered = stream.failed is None
-            if stream.failed is not None:
-                self.failures[stream.server] = stream.failed
-        whole = mask_of([stream.server for stream in streams if stream.failed is None])
-        if not self._quorums.contains_quorum(whole):
+    async def _fill(self, streams: Sequence[_Stream]) -> None:
+        async with trio.open_nursery() as nursery:
+            for stream in streams:
+                nursery.start_soon(stream.fill)
+        self.failures |= {stream.server: stream.failed for stream in streams if stream.failed is not None}
+
+    def _end_of_step(self, streams: Sequence[_Stream]) -> int:
+        """How far the next pages of a quorum go.  That uses up a page of a correct replica, and so the steps end."""
+        ends = {stream.server: stream.end_of_page for stream in streams if stream.failed is None}
+        last = completing(self._quorums.contains_quorum, sorted(ends, key=ends.__getitem__, reverse=True))
+        if last is None:
             reasons = "; ".join(f"{server}: {why}" for server, why in sorted(self.failures.items()))
             raise LocalError(f"too few replicas have listed what they hold ({reasons}); see: qunfs status")
+        return ends[last]
 
-    def _weigh(self, obj: int, listings: dict[int, Listed], streams: Sequence[_Stream]) -> bool:
-        """Count what each replica has of an object; whether it is there and of the namespace."""
+    def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:
+        """Count what each replica has of an object; whether it is there and of the namespace.
+
+        ``heard``: the replicas whose lists are known at this id, a quorum at least.
+        """
         newest = ZERO_TIMESTAMP
         by_version: dict[LogicalTimestamp, int] = {}
         for server, listed in listings.items():
@@ -187,18 +194,23 @@ class Census:
         for lt, mask in by_version.items():
             if lt > newest and self._quorums.exceeds_malevolent(mask):
                 newest = lt
-        if len(self.unseen) < _UNSEEN_MAX and not self._quorums.contains_repairable(by_version[max(by_version)]):
+        is_rare = not self._quorums.contains_repairable(by_version[max(by_version)])
+        if is_rare and len(self.unseen) < _UNSEEN_MAX and any(listed.present for listed in listings.values()):
             self.unseen.append(obj)
-        if not self._quorums.exceeds_malevolent(mask_of(list(listings))):
-            for server in listings:
-                streams[server].unvouched += 1
-                if streams[server].unvouched > UNVOUCHED_MAX:
-                    streams[server].stop(f"it listed more than {UNVOUCHED_MAX} objects that no other has")
-        self._compare(obj, newest, listings, streams)
+        if len(by_version) > 1 or newest.time <= 1 or not self._quorums.contains_quorum(by_version[newest]):
+            self.litter.listed(obj, listings, heard)
+        self._compare(obj, newest, listings, heard)
+        if self._on_used and is_valid(obj) and not self._is_unused(listings, heard):
+            gone = [server for server, listed in listings.items() if listed.lt == newest and not listed.present]
+            self._on_used(obj, newest if self._quorums.exceeds_malevolent(mask_of(gone)) else ZERO_TIMESTAMP)
         is_there = is_valid(obj) and self._may_be_there(listings)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
             self._on_unsettled(obj)
         return is_there
+
+    def _is_unused(self, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
+        """Whether a quorum has no record of an object.  A replica that was not heard may have one."""
+        return self._quorums.contains_quorum(mask_of([server for server in heard if server not in listings]))
 
     def _may_be_there(self, listings: Mapping[int, Listed]) -> bool:
         """Whether more than can lie list an object, and no quorum says that nothing is left of it: a removal that is
@@ -212,16 +224,13 @@ class Census:
             and not self._quorums.contains_quorum(gone)
         )
 
-    def _compare(
-        self, obj: int, newest: LogicalTimestamp, listings: dict[int, Listed], streams: Sequence[_Stream]
-    ) -> None:
+    def _compare(self, obj: int, newest: LogicalTimestamp, listings: dict[int, Listed], heard: Sequence[int]) -> None:
         preferred = 0
         same: dict[bool, int] = {True: 0, False: 0}
-        for stream in streams:
-            server, state = stream.server, self.states[stream.server]
-            listed = listings.get(server)
+        for server in heard:
+            state, listed = self.states[server], listings.get(server)
             state.objects += listed is not None
-            if stream.failed is not None or newest == ZERO_TIMESTAMP:
+            if newest == ZERO_TIMESTAMP:
                 continue
             if listed is not None and listed.lt > newest:
                 state.ahead += 1
@@ -287,7 +296,6 @@ class Census:
                     found[server] = listed
 
         async with trio.open_nursery() as nursery:
-            for server in range(self._quorums.n):
-                if server not in self.failures:
-                    nursery.start_soon(look, server)
+            for server in self.answering:
+                nursery.start_soon(look, server)
         return found

@@ -45,6 +45,8 @@ class Check:
             walk = Walk(self.core, book, self.quorums.n, self.on_progress)
             await walk.from_root()
             await walk.from_ids(book.unreached())
+            await census.litter.mistyped(walk.mistyped, census.answering)
+            report.litter = census.litter.by_client()
             report.directories, report.files, report.entries = book.counts()
             await self._check_namespace(book, census, report)
             await self._check_contents(book, report)
@@ -100,6 +102,11 @@ class Check:
         report.faults += await census.contradictions()
         for server, why in sorted(census.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
+        for server in sorted(census.skipped):
+            report.notes.append(
+                f"replica {server} lists far more objects than the others, and not all were counted: "
+                "a client has littered there, or it lies"
+            )
         lagging = Lagging(self.core, self.replicas, self.quorums, census)
         unseen = await self._tell_what_may_be_lost(book, lagging, census, report)
         due = await lagging.still(obj for obj in census.due if obj not in unseen)  # or what few hold would be gone

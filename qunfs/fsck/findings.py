@@ -103,6 +103,8 @@ class Report:
     contents: int = 0
     unseen: int = 0
     """Objects of which some replicas have a newer version than a quorum shows."""
+    litter: dict[int, int] = field(default_factory=dict)
+    """By a client's number, how many objects it has littered at least."""
 
     @property
     def left(self) -> int:

@@ -5,23 +5,22 @@ from the others, as it would for the next change that somebody makes.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
 
-from qunfs.fsck.census import PATIENCE_S, Census, Replicas
+from qunfs.fsck.census import Census
+from qunfs.fsck.histories import TOGETHER, Replicas, histories_of
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
-from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
-_TOGETHER: Final = 16
-"""Histories asked for at once: a long one has a hundred kilobytes, and a reply holds two megabytes."""
 _AT_ONCE: Final = 16
 """Updates under way together."""
 _SETTLE_S: Final = 5.0
@@ -48,31 +47,20 @@ class Lagging:
     async def still(self, objects: Iterable[int]) -> Due:
         """Which replicas are behind on these now; one that does not answer is not."""
         wanted, found = list(objects), {}
-        for start in range(0, len(wanted), _TOGETHER):
-            some = wanted[start : start + _TOGETHER]
-            heads = await self._heads(some)
-            for place, obj in enumerate(some):
-                behind = self._behind(obj, {server: lts[place] for server, lts in heads.items()})
+        for start in range(0, len(wanted), TOGETHER):
+            for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
+                behind = self._behind(obj, heads)
                 if behind:
                     found[obj] = behind
         return found
 
-    async def _heads(self, objects: Sequence[int]) -> dict[int, list[LogicalTimestamp]]:
+    async def _heads(self, objects: Sequence[int]) -> dict[int, dict[int, LogicalTimestamp]]:
         """The newest version of each object at each replica that answers."""
-        question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
-        heads: dict[int, list[LogicalTimestamp]] = {}
-
-        async def look(server: int) -> None:
-            reply = await self._replicas.ask(server, question, PATIENCE_S)
-            if isinstance(reply, QueryReply) and len(reply.results) == len(objects):
-                shown = [result.histories[0].history for result in reply.results]
-                heads[server] = [ZERO_TIMESTAMP if history is None else history.head.src for history in shown]
-
-        async with trio.open_nursery() as nursery:
-            for server in range(self._quorums.n):
-                if server not in self._census.failures:
-                    nursery.start_soon(look, server)
-        return heads
+        shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects)
+        return {
+            obj: {server: history.head.src for server, history in histories.items()}
+            for obj, histories in zip(objects, shown, strict=True)
+        }
 
     async def unseen(self, objects: Sequence[int], forgetful: int) -> list[int]:
         """Those of some objects whose newest version so few hold that a quorum need not see it, and a client may have.
@@ -81,12 +69,10 @@ class Lagging:
         else it is what contention has left.
         """
         found = []
-        for start in range(0, len(objects), _TOGETHER):
-            some = objects[start : start + _TOGETHER]
-            heads = await self._heads(some)
-            for place, obj in enumerate(some):
-                newest = max([lts[place] for lts in heads.values()], default=ZERO_TIMESTAMP)
-                holders = mask_of([server for server, lts in heads.items() if lts[place] == newest])
+        for start in range(0, len(objects), TOGETHER):
+            for obj, heads in (await self._heads(objects[start : start + TOGETHER])).items():
+                newest = max(heads.values(), default=ZERO_TIMESTAMP)
+                holders = mask_of([server for server, lt in heads.items() if lt == newest])
                 may_count = self._quorums.contains_quorum(holders | forgetful)
                 if newest != ZERO_TIMESTAMP and may_count and not self._quorums.contains_repairable(holders):
                     found.append(obj)
@@ -116,33 +102,31 @@ class Lagging:
         return left
 
 
-async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
-    """Give all replicas another version of some objects, which changes nothing.
+async def settle(core: QueryUpdate, obj: int) -> None:
+    """Decide all that is half done of an object.  A query would not: it leaves alone what too few replicas hold.
 
-    What is neither of the namespace nor a lease object is only read, which settles what was left half done of it.
+    An update does so even if it fails, for a quorum must have nothing later than the established record that it runs
+    on.  So it does not matter which type a client has claimed, or whether the object was ever made.
     """
-    objects = list(ids)
-    limiter, done = trio.CapacityLimiter(_AT_ONCE), 0
+    kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else LEASE_TYPE if is_lease_object(obj) else COUNTER_TYPE
+    with suppress(WrongType):
+        await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
+
+
+async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
+    """Settle some objects, and give all replicas another version of them, which changes nothing."""
+    objects, done = list(ids), 0
 
     async def one(obj: int) -> None:
         nonlocal done
-        async with limiter:
-            try:
-                if is_valid(obj) or obj == TOPOLOGY or is_lease_object(obj):
-                    kind = LEASE_TYPE if is_lease_object(obj) else type_of(obj)
-                    await core.update(
-                        Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True)
-                    )
-                else:
-                    await core.query(Call("counter.fetch", ((obj, COUNTER_TYPE),), pack(None), SUPERUSER))
-            except OperationRefused:
-                return  # it makes no sense to them, which is another fault
+        with suppress(OperationRefused):  # it makes no sense to them, which is another fault
+            await settle(core, obj)
             done += 1
             on_progress(done, len(objects))
 
-    for start in range(0, len(objects), _TOGETHER):
+    for start in range(0, len(objects), _AT_ONCE):
         async with trio.open_nursery() as nursery:
-            for obj in objects[start : start + _TOGETHER]:
+            for obj in objects[start : start + _AT_ONCE]:
                 nursery.start_soon(one, obj)
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.fsck.litter import SAMPLE
 from qunfs.fsck.namespace_database import Book, State
 from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
@@ -29,7 +30,7 @@ from qunfs.objects.state import (
     unpack_entry,
     unpack_header,
 )
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 
 SUPERUSER: Final = Credentials(0, 0)
@@ -52,6 +53,8 @@ class Walk:
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
         self._seen = 0
+        self.mistyped: list[int] = []
+        """Some of the nameless objects that are of another type than their ids say."""
 
     async def from_root(self) -> None:
         """Everything that names lead to."""
@@ -95,21 +98,32 @@ class Walk:
                 for start in range(0, len(alike), together):
                     nursery.start_soon(work, alike[start : start + together])
 
+    async def _unreadable(self, obj: int, via: int) -> None:
+        """Any client can make an object of a wrong type on an unused id.  That is no part of the namespace."""
+        state = State.UNREADABLE
+        if not via and await _is_mistyped(self._core, obj):
+            state = State.ABSENT
+            if len(self.mistyped) < SAMPLE:
+                self.mistyped.append(obj)
+        self._book.settle(obj, state)
+
     async def _read(self, files: Sequence[tuple[int, int]]) -> None:
         calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in files]
-        for (obj, _), reply in zip(files, await replies(self._core, calls), strict=True):
-            attributes = None if reply is None else attributes_in(reply, obj)
-            if attributes is not None:
+        for (obj, via), reply in zip(files, await replies(self._core, calls), strict=True):
+            if reply is None:
+                await self._unreadable(obj, via)
+            elif (attributes := attributes_in(reply, obj)) is not None:
                 self._book.take_file(obj, attributes)
             else:
-                absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
-                self._book.settle(obj, State.ABSENT if absent else State.UNREADABLE)
+                self._book.settle(obj, State.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else State.UNREADABLE)
 
     async def _scan(self, directories: Sequence[tuple[int, int]]) -> None:
         calls = [_rows_call(obj, b"", _PAGE_BYTES) for obj, _ in directories]
         for (obj, via), reply in zip(directories, await replies(self._core, calls), strict=True):
             reading = _Reading(self._book, obj, via)
-            if reply is not None and reply.ok and reply.result[1]:
+            if reply is None:
+                await self._unreadable(obj, via)
+            elif reply.ok and reply.result[1]:
                 await self._read_long(obj, via)
             elif reading.take(reply):
                 reading.finish()
@@ -198,6 +212,14 @@ async def replies(core: QueryUpdate, calls: Sequence[Call]) -> list[Reply | None
             found += await replies(core, [call])
         return found
     return [_parsed(answer) for answer in answers]
+
+
+async def _is_mistyped(core: QueryUpdate, obj: int) -> bool:
+    try:
+        await core.query(query_call(SUPERUSER, "attr.getattr", obj))
+    except OperationRefused as error:
+        return isinstance(error, WrongType)
+    return False
 
 
 def _parsed(answer: Answer) -> Reply | None:

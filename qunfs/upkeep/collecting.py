@@ -41,6 +41,7 @@ class Collected:
     damaged_files: int
     servers: list[Swept]
     left_out: dict[int, str] = field(default_factory=dict)
+    litter: dict[int, int] = field(default_factory=dict)
 
 
 async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:
@@ -53,7 +54,7 @@ async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Colle
     _require_that_no_node_returns(survey)
     await holders.each(sweep.run)
     damaged = len(inventory.hurt(FINDINGS_MAX))
-    return Collected(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out)
+    return Collected(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out, survey.litter)
 
 
 def _require_that_no_node_returns(survey: Survey) -> None:

@@ -48,6 +48,7 @@ class Scrubbed:
     lost: list[tuple[int, str]] = field(default_factory=list)
     """Id and path of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
+    litter: dict[int, int] = field(default_factory=dict)
 
     def troubles(self) -> dict[int, str]:
         """By server, why it may lack copies."""
@@ -68,7 +69,7 @@ class Scrub:
         inventory, done, seen = self._survey.inventory, self._done, 0
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
-        done.blocks = inventory.blocks()
+        done.blocks, done.litter = inventory.blocks(), self._survey.litter
         for page in inventory.names(NAMES_MAX):
             names = await self._doubtful(page) if self._quick else page
             for start in range(0, len(names), READ_TOGETHER):

@@ -4,7 +4,7 @@ Files are found by their ids, in the replicas' own lists: a walk by names would 
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -13,15 +13,17 @@ from qunfs.blocks import tree
 from qunfs.blocks.sealing import Damaged, Seal
 from qunfs.driver.client import QuClient
 from qunfs.fsck.census import Census
+from qunfs.fsck.histories import TOGETHER, at_rest, histories_of
+from qunfs.fsck.lagging import settle as settle_object
+from qunfs.fsck.litter import SAMPLE
 from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
-from qunfs.objects.ids import ATTRIBUTES_TYPE, ROOT, is_file
+from qunfs.objects.ids import ROOT, is_file
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
-from qunfs.protocol.model.packing import pack
 from qunfs.upkeep.holders import READ_TOGETHER, Holders
 from qunfs.upkeep.inventory import Inventory
 
@@ -45,14 +47,20 @@ class Survey:
     progress: Progress
     lacks_nodes: bool = False
     """Whether a file names a node that no server has served."""
+    litter: dict[int, int] = field(default_factory=dict)
+    """By a client's number, how many objects it has littered at least."""
+    _mistyped: list[int] = field(default_factory=list)
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
         """Tell of each file that is there all the while.  ``settle``: first decide the updates that are half done."""
         await self._require_no_load()
-        census = Census(self.core, self.holders.quorums, self._say, self.inventory.take_unsettled if settle else None)
+        on_used = self.inventory.take_unsettled if settle else None
+        census = Census(self.core, self.holders.quorums, self._say, on_used=on_used)
         await census.take(self.inventory.note_listed)
-        await self._settle()
+        await self._settle(census.answering)
         await self._read_files("listed", on_file)
+        await census.litter.mistyped(self._mistyped, census.answering)
+        self.litter = census.litter.by_client()
 
     async def find_blocks(self, settle: bool = False) -> None:
         """Note all roots and what is below them.  A node that is gone or senseless leads nowhere, as for readers."""
@@ -77,25 +85,33 @@ class Survey:
         if top is None or not top.ok:
             raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
 
-    async def _settle(self) -> None:
+    async def _settle(self, servers: Sequence[int]) -> None:
         """A killed client's commit can escape one quorum and be completed by another days later.
 
-        After an update that changes nothing, it has either happened or never will.
+        Once its file is at rest, it has either happened or never will.  That may be after the lists were made, so
+        they do not say whether the file is there.
         """
-        done, total = 0, self.inventory.count("unsettled")
-        for page in self.inventory.ids("unsettled", _SETTLED_TOGETHER):
-            async with trio.open_nursery() as nursery:
-                for obj in filter(is_file, page):
-                    nursery.start_soon(self._refresh, obj)
+        inventory, quorums = self.inventory, self.holders.quorums
+        done, total = 0, inventory.count("unsettled")
+        for page in inventory.ids("unsettled", TOGETHER):
+            files, restless = list(filter(is_file, page)), []
+            shown = await histories_of(self.core, quorums, servers, files) if files else []
+            for obj, histories in zip(files, shown, strict=True):
+                record = at_rest(quorums, histories)
+                if record is None:
+                    restless.append(obj)
+                if record is None or not inventory.is_empty_at(obj, record.src):
+                    inventory.note_listed([obj])
+            for start in range(0, len(restless), _SETTLED_TOGETHER):
+                async with trio.open_nursery() as nursery:
+                    for obj in restless[start : start + _SETTLED_TOGETHER]:
+                        nursery.start_soon(self._refresh, obj)
             done += len(page)
             self.progress("objects settled", done, total)
 
     async def _refresh(self, obj: int) -> None:
-        call = Call("fsck.refresh", ((obj, ATTRIBUTES_TYPE),), pack(None), SUPERUSER, home=obj, everyone=True)
         try:
-            await self.core.update(call)
-        except WrongType:
-            return
+            await settle_object(self.core, obj)
         except OperationRefused as error:
             raise _unreadable(obj, str(error)) from error
 
@@ -145,6 +161,8 @@ class Survey:
         try:
             (answer,) = await self.core.query(call)
         except WrongType:
+            if len(self._mistyped) < SAMPLE:
+                self._mistyped.append(obj)
             return None
         except OperationRefused as error:
             raise _unreadable(obj, str(error)) from error

@@ -15,8 +15,18 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import new_id
 from qunfs.objects.state import pack_entry, unpack_attributes, unpack_header
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.protocol.model.history import LogicalTimestamp
-from qunfs.protocol.model.messages import Listed, Query, QueryReply, Roll, RollReply, Status, StatusQuery, StatusReply
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp, ReplicaHistory, method
+from qunfs.protocol.model.messages import (
+    Listed,
+    Query,
+    QueryReply,
+    Roll,
+    RollReply,
+    Shown,
+    Status,
+    StatusQuery,
+    StatusReply,
+)
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import threshold
 from tests.nfs.conftest import ROOT_USER, House, house_on
@@ -41,8 +51,8 @@ class AllAlike:
     async def ask(self, server, question, timeout_s):
         assert timeout_s > 0
         if isinstance(question, Query):
-            head = SimpleNamespace(src=self.heads.get(server, VERSION))
-            result = SimpleNamespace(histories=[SimpleNamespace(history=SimpleNamespace(head=head))])
+            head = method(self.heads.get(server, VERSION), question.items[0].objects, (ZERO_TIMESTAMP,))
+            result = SimpleNamespace(histories=[Shown(ReplicaHistory((head,)), b"")])
             return QueryReply(tuple([result] * len(question.items)) if self.heads else ())
         if isinstance(question, StatusQuery):
             stage = {"stage": "learning"} if server in self.learning else {}

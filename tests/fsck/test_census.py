@@ -2,6 +2,7 @@
 
 import pytest
 import trio
+import trio.testing
 
 from qunfs.fsck import census
 from qunfs.fsck.census import Census
@@ -66,18 +67,75 @@ async def test_what_one_replica_does_not_list_is_there(bench: Bench, tree: dict[
     assert found == sorted({ROOT, *tree.values()})
 
 
-async def test_a_replica_that_goes_on_for_ever_is_left_out(
-    bench: Bench, tree: dict[str, int], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(census, "UNVOUCHED_MAX", 100)
+async def test_objects_on_which_no_quorum_agrees_are_told_of(bench: Bench, tree: dict[str, int]) -> None:
+    def newer(_: Roll, reply: RollReply) -> RollReply:
+        listed = [one._replace(lt=NEWER) if one.obj == tree["g"] else one for one in reply.listed]
+        return answered(*listed, more=reply.more)
 
-    def endless(question: Roll, _: RollReply) -> RollReply:
-        return answered(*[Listed(question.after + n, VERSION, True) for n in (1, 2, 3)], more=True)
+    bench.replicas.told |= {0: newer, 1: newer}
+    unsettled: list[int] = []
+    await Census(bench.replicas, QUORUMS, lambda _: None, unsettled.append).take(lambda _: None)
+    assert unsettled == [tree["g"]]
 
+
+def endless(question: Roll, _: RollReply) -> RollReply:
+    return answered(*[Listed(question.after + n, VERSION, True) for n in (1, 2, 3)], more=True)
+
+
+def counting(bench: Bench, most: int) -> None:
+    """Fail instead of listing for ever."""
+    ask = bench.replicas.ask
+
+    async def counted(*arguments):
+        assert bench.replicas.rolls < most
+        return await ask(*arguments)
+
+    bench.replicas.ask = counted
+
+
+async def test_a_list_that_goes_on_for_ever_costs_two_pages_a_step(bench: Bench, tree: dict[str, int]) -> None:
     bench.replicas.told[LIAR] = endless
+    counting(bench, 5 * 3 + 2 * 3 + 1)
     counted, found = await taken(bench)
     assert found == sorted({ROOT, *tree.values()})
-    assert "more than 100 objects" in counted.failures[LIAR]
+    assert counted.skipped == {LIAR}
+
+
+async def test_fsck_says_whose_list_it_has_skipped(bench: Bench, tree: dict[str, int]) -> None:
+    bench.replicas.told[LIAR] = endless
+    report = await bench.check()
+    assert (report.faults, report.litter) == ([], {})
+    assert [note for note in report.notes if f"replica {LIAR} lists far more objects" in note]
+
+
+async def test_a_replica_that_was_late_once_frees_the_census_from_an_endless_list(
+    bench: Bench, tree: dict[str, int], autojump_clock: trio.testing.MockClock
+) -> None:
+    def slowly(question: Roll, reply: RollReply) -> RollReply:
+        autojump_clock.jump(1.0)
+        return endless(question, reply)
+
+    bench.replicas.told |= {LIAR: slowly, 0: lambda _, reply: reply if autojump_clock.current_time() > 9 else None}
+    counting(bench, 200)
+    _, found = await taken(bench)
+    assert found == sorted({ROOT, *tree.values()})
+
+
+async def test_lists_of_what_quorums_hold_are_not_skipped(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replica 0 has everything, each of the others lacks a fifth."""
+    monkeypatch.setattr(census, "_PAGE", 10)
+    ids = range(5000, 5100)
+    for server in range(6):
+        held = [Listed(obj, VERSION, True) for obj in ids if obj % 5 + 1 != server]
+
+        def listing(question: Roll, _: RollReply, held: list[Listed] = held) -> RollReply:
+            rest = [one for one in held if one.obj > question.after]
+            return answered(*rest[:10], more=len(rest) > 10)
+
+        bench.replicas.told[server] = listing
+    counted, found = await taken(bench)
+    assert (found, counted.skipped) == (list(ids), set())
+    assert [state.objects for state in counted.states] == [100, 80, 80, 80, 80, 80]
 
 
 @pytest.mark.parametrize(

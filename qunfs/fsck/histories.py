@@ -1,0 +1,73 @@
+"""The histories that single replicas show.  A list gives only the newest version, and hides barriers and renewals."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, Protocol
+
+import trio
+
+from qunfs.protocol.client.context import Question
+from qunfs.protocol.model.evidence import Finding
+from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+
+PATIENCE_S: Final = 10.0
+"""How long a replica may take for a page; one that is stopped or full of work is then done without."""
+TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
+"""Histories asked for at once.  The longest ones fill half a reply."""
+_AFTER_QUORUM_S: Final = 1.0
+"""How long the rest is waited for, or a liar could make each question last for all of PATIENCE_S."""
+
+Histories = Mapping[int, ReplicaHistory]
+"""Of one object, by replica."""
+
+
+class Replicas(Protocol):
+    """The replicas one by one, as the driver reaches them."""
+
+    async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
+        """What a server, which may lie, replies; None when it does not in time."""
+
+    def findings(self) -> list[Finding]:
+        """What speaks against servers."""
+
+
+async def histories_of(
+    replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], objects: Sequence[int]
+) -> list[Histories]:
+    """What some servers show of up to TOGETHER objects.  Those that do not say in time are missing."""
+    question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
+    shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
+    answered: list[int] = []
+
+    async def look(server: int) -> None:
+        reply = await replicas.ask(server, question, PATIENCE_S)
+        if not isinstance(reply, QueryReply) or len(reply.results) != len(objects):
+            return
+        for histories, result in zip(shown, reply.results, strict=True):
+            if (history := result.histories[0].history) is not None:
+                histories[server] = history
+        answered.append(server)
+        if quorums.contains_quorum(mask_of(answered)):
+            scope.deadline = min(scope.deadline, trio.current_time() + _AFTER_QUORUM_S)
+
+    async with trio.open_nursery() as nursery:
+        scope = nursery.cancel_scope
+        for server in servers:
+            nursery.start_soon(look, server)
+    return [*shown]
+
+
+def at_rest(quorums: QuorumSystem, histories: Histories) -> Candidate | None:
+    """The record with which the histories of a quorum end, unless it is a barrier.
+
+    No rival of it that exists by now can be established any more (docs/protocol.md, "Objects at rest").
+    """
+    holders: dict[Candidate, int] = {}
+    for server, history in histories.items():
+        holders[history.latest] = holders.get(history.latest, 0) | 1 << server
+    for record, mask in holders.items():
+        if record.kind is not Kind.BARRIER and quorums.contains_quorum(mask):
+            return record
+    return None

@@ -1,0 +1,153 @@
+"""Upkeep that litter stops, that blames the wrong client, or that lets a collected commit come back."""
+
+from qunfs.fsck import census, histories, lagging, walk
+from qunfs.fsck.census import Census
+from qunfs.fsck.litter import Litter
+from qunfs.fsck.walk import SUPERUSER
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.upkeep.inventory import Inventory
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+LISTS = "docs/protocol.md, Lists of objects"
+REST = "docs/protocol.md, Objects at rest"
+BLAME = "docs/protocol.md, Who has littered"
+CENSUS = "tests/fsck/test_census.py::test_"
+LITTER = "tests/fsck/test_litter.py::test_"
+REVIVAL = "tests/upkeep/test_revival.py::test_"
+
+
+@mutant("lists go at the pace of a quorum", LISTS, f"{CENSUS}a_list_that_goes_on_for_ever_costs_two_pages_a_step")
+def every_list_is_read_to_its_end() -> None:
+    """A liar's has none."""
+    replace(Census._end_of_step, lambda _, streams: min(stream.end_of_page for stream in streams))
+
+
+@mutant("a quorum lists each id", LISTS, f"{CENSUS}what_one_replica_does_not_list_is_there")
+def the_shortest_list_sets_the_pace() -> None:
+    """A liar with an empty list has the others skipped."""
+    replace(Census._end_of_step, lambda _, streams: max(stream.end_of_page for stream in streams))
+
+
+@mutant("lists are read two pages ahead", LISTS, f"{CENSUS}lists_of_what_quorums_hold_are_not_skipped")
+def lists_are_read_one_page_ahead() -> None:
+    """Healthy replicas are skipped."""
+
+    async def fill(stream) -> None:
+        if len(stream._ahead) < census._PAGE and stream.reach < census._END:
+            await stream._fetch()
+
+    replace(census._Stream.fill, fill)
+
+
+@mutant(
+    "late replicas are asked again",
+    LISTS,
+    f"{CENSUS}a_replica_that_was_late_once_frees_the_census_from_an_endless_list",
+)
+def late_lists_are_given_up() -> None:
+    """One delay makes a liar's list necessary."""
+
+    def stop(real, stream, why: str) -> None:
+        real(stream, why)
+        stream._again_at = float("inf")
+
+    wrap(census._Stream.stop, stop)
+
+
+@mutant("an update settles", REST, f"{LITTER}rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild")
+def reading_settles() -> None:
+    """A learner waits for ever."""
+
+    async def read(core, obj: int) -> None:
+        await core.query(Call("counter.fetch", ((obj, "counter"),), NO_ARGUMENT, SUPERUSER))
+
+    replace(lagging.settle, read)
+
+
+@mutant("any type is settled", REST, f"{LITTER}an_object_of_a_wrong_type_is_settled_all_the_same")
+def wrong_types_stop_the_settling() -> None:
+    """One object ends gc."""
+
+    async def settle(core, obj: int) -> None:
+        await core.update(Call("fsck.refresh", ((obj, "attr"),), NO_ARGUMENT, SUPERUSER, home=obj, everyone=True))
+
+    replace(lagging.settle, settle)
+
+
+def _agreed(quorums, shown, record_of, key):
+    records = [record_of(history) for history in shown.values()]
+    return next((one for one in records if sum(key(other) == key(one) for other in records) >= quorums.q), None)
+
+
+@mutant("a barrier is no rest", REST, f"{REVIVAL}a_copy_that_was_held_back_under_a_barrier_revives_nothing")
+def agreed_versions_are_at_rest() -> None:
+    """A copy that was held back brings a commit back whose blocks are gone."""
+    replace(histories.at_rest, lambda quorums, shown: _agreed(quorums, shown, lambda h: h.head, lambda r: r.src))
+
+
+@mutant("a barrier is no rest", REST, f"{REVIVAL}a_barrier_that_all_hold_is_no_rest")
+def agreed_barriers_are_at_rest() -> None:
+    """Either version may still be copied."""
+    replace(histories.at_rest, lambda quorums, shown: _agreed(quorums, shown, lambda h: h.latest, lambda r: r))
+
+
+@mutant("one record at a quorum", REST, f"{REVIVAL}renewals_of_one_version_are_not_one_record")
+def renewals_are_at_rest_together() -> None:
+    """A server that missed the barrier takes a rival's copy."""
+
+    def at_rest(quorums, shown):
+        record = _agreed(quorums, shown, lambda h: h.latest, lambda r: r.src)
+        return None if record is None or record.kind is Kind.BARRIER else record
+
+    replace(histories.at_rest, at_rest)
+
+
+@mutant("only a quorum rules a file out", REST, f"{REVIVAL}a_new_file_that_one_list_alone_shows_is_decided")
+def unheard_replicas_have_nothing() -> None:
+    """A file that one list shows may be repairable."""
+    replace(Census._is_unused, lambda self, listings, _: self._quorums.n - len(listings) >= self._quorums.q)
+
+
+@mutant("what is settled is read", REST, f"{REVIVAL}a_file_that_is_completed_after_the_lists_were_made_is_found")
+def lists_say_which_files_are_read() -> None:
+    """A file comes to be without its blocks."""
+    returns(Inventory.is_empty_at, True)
+
+
+@mutant("b+1 servers blame", BLAME, f"{LITTER}a_liar_has_nobody_blamed_and_nobody_for_more")
+def one_server_blames() -> None:
+    """A liar has a correct client removed."""
+    replace(Litter.by_client, lambda self: {client: n for counts in self._counts for client, n in counts.items()})
+
+
+@mutant("a repairable set lacks it", BLAME, f"{LITTER}what_a_liar_denies_of_a_finished_update_is_no_litter")
+def what_no_quorum_shows_is_litter() -> None:
+    """A liar denies what it has accepted."""
+
+    def is_unfinished(self, _obj, record, shown) -> bool:
+        return sum(record in history for history in shown.values()) < self._quorums.q
+
+    replace(Litter._is_unfinished, is_unfinished)
+
+
+@mutant("litter is seen twice", BLAME, f"{LITTER}an_update_that_is_under_way_is_no_litter")
+def one_look_finds_litter() -> None:
+    """Clients are blamed for working."""
+
+    async def examine(self, objects, servers) -> None:
+        for obj, server, record in await self._unfinished(objects, servers):
+            self._examined[server][obj] = record.lt.client
+
+    replace(Litter.examine, examine)
+
+
+@mutant("wrong types are litter", BLAME, f"{LITTER}an_object_of_a_wrong_type_without_a_name_is_litter_and_no_fault")
+def wrong_types_are_faults() -> None:
+    """Any client makes fsck fail for good."""
+
+    async def never(*_: object) -> bool:
+        return False
+
+    replace(walk._is_mistyped, never)

@@ -1,0 +1,126 @@
+"""No client can have a dead writer's commit established after gc has found the file without it."""
+
+import pytest
+
+from qunfs.fsck import census
+from qunfs.fsck.histories import at_rest
+from qunfs.fsck.lagging import settle
+from qunfs.fsck.walk import SUPERUSER
+from qunfs.nfs.calls import changes_of
+from qunfs.nfs.types import sattr3
+from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.messages import Reply, RollReply
+from qunfs.protocol.model.packing import pack
+from tests.fsck.yard import Yard
+
+OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
+EVERYBODY = range(6)
+
+
+async def written(yard: Yard) -> int:
+    """A file that all replicas have, and whose readers ask the last replica last."""
+    obj = 1
+    while obj % 6:
+        where = (await yard.service.mkdir(SUPERUSER, 1, b"%d" % obj, sattr3())).obj
+        obj = await yard.create(b"file", where)
+    await yard.service.commit(SUPERUSER, obj, sattr3(size=1), None, OLD, yard.wall_ns)
+    await settle(yard, obj)
+    return obj
+
+
+def commit(yard: Yard, obj: int) -> Request:
+    argument = pack((changes_of(sattr3(size=1)), None, None, 0, NEW, yard.wall_ns))
+    return yard.method([yard.view(obj, range(5))], "attr.commit", "attr", argument)
+
+
+async def root_after(yard: Yard, obj: int, copy: Request) -> bytes:
+    """What the file has when a copy that was held back is sent, and completed with a view that favours it."""
+    takers = yard.send(copy, EVERYBODY)
+    shown = sorted(EVERYBODY, key=lambda server: server not in takers)[:5]
+    yard.send(yard.repair(Kind.BARRIER, yard.view(obj, EVERYBODY[:5])), EVERYBODY)
+    yard.send(yard.repair(Kind.COPY, yard.view(obj, shown)), EVERYBODY)
+    return (await yard.service.contents(SUPERUSER, obj))[2]
+
+
+async def test_a_copy_that_was_held_back_under_a_barrier_revives_nothing() -> None:
+    """One barrier allows a copy of either version.  That of the old one makes five lists agree."""
+    yard = Yard()
+    obj = await written(yard)
+    yard.send(commit(yard, obj), [0, 1, 5])
+    assert len(yard.send(yard.repair(Kind.BARRIER, yard.view(obj, range(5))), EVERYBODY)) == 6
+    held_back = yard.repair(Kind.COPY, yard.view(obj, [0, 1, 2, 3, 5]))
+    assert yard.send(yard.repair(Kind.COPY, yard.view(obj, range(5))), [0, 1]) == [0, 1]
+    roots, _ = await yard.survey(settle=True)
+    assert await root_after(yard, obj, held_back) == roots[obj]
+
+
+async def test_a_barrier_that_all_hold_is_no_rest() -> None:
+    yard = Yard()
+    obj = await written(yard)
+    yard.send(commit(yard, obj), [0, 1, 5])
+    yard.send(yard.repair(Kind.BARRIER, yard.view(obj, range(5))), EVERYBODY)
+    held_back = yard.repair(Kind.COPY, yard.view(obj, [0, 1, 2, 3, 5]))
+    await yard.survey(settle=True)
+    assert yard.send(held_back, EVERYBODY) == []
+
+
+async def test_renewals_of_one_version_are_not_one_record() -> None:
+    """A replica that has missed barrier and renewal would still take a rival's copy, like the one that is not heard."""
+    yard = Yard()
+    obj = await written(yard)
+    before = yard.stores[4].history(obj)
+    yard.send(commit(yard, obj), [0, 1, 5])
+    yard.send(yard.repair(Kind.BARRIER, yard.view(obj, range(5))), EVERYBODY)
+    yard.send(yard.repair(Kind.COPY, yard.view(obj, range(5))), range(4))
+    shown = {server: yard.stores[server].history(obj) for server in range(4)} | {4: before}
+    assert len({history.head.src for history in shown.values()}) == 1
+    assert at_rest(yard.quorums, shown) is None
+
+
+@pytest.mark.parametrize("away", ["down", "skipped"])
+async def test_a_new_file_that_one_list_alone_shows_is_decided(
+    away: str, monkeypatch: pytest.MonkeyPatch, autojump_clock
+) -> None:
+    """Three replicas have it: one lists it, one lies, and one is not heard."""
+    monkeypatch.setattr(census, "_PAGE", 4)
+    yard, obj = Yard(), (1 << 61) + 100
+    yard.send(yard.on_unused([obj], kind="attr"), [0, 1, 2])
+    if away == "down":
+        yard.down = {2}
+    else:
+        for first in (5000, 5008):
+            yard.send(yard.on_unused(range(first, first + 8)), [2])
+
+    def hide(reply: Reply) -> Reply:
+        if not isinstance(reply, RollReply):
+            return reply
+        return reply._replace(listed=tuple(one for one in reply.listed if one.obj != obj))
+
+    yard.lies[1] = hide
+    await yard.survey(settle=True)
+    assert at_rest(yard.quorums, {server: yard.stores[server].history(obj) for server in EVERYBODY}) is not None
+
+
+async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autojump_clock) -> None:
+    yard, obj, replies = Yard(), (1 << 61) + 100, []
+    argument = pack((1, b"file", obj, changes_of(sattr3(mode=0o644)), None))
+    create = yard.method([yard.view(1, range(5)), yard.view(obj, range(5))], "dir.create", ("dir", "attr"), argument)
+    assert yard.send(create, [0]) == [0]
+
+    def complete(reply: Reply) -> Reply:
+        replies.append(reply)
+        if len(replies) == 5:
+            yard.send(create, range(5))
+        return reply
+
+    yard.down, yard.lies = {5}, dict.fromkeys(EVERYBODY, complete)
+    assert list((await yard.survey(settle=True))[0]) == [obj]
+
+
+async def test_files_at_rest_are_not_updated() -> None:
+    yard = Yard()
+    obj = await yard.create(b"file")
+    before = [yard.stores[server].history(obj) for server in EVERYBODY]
+    await yard.survey(settle=True)
+    assert [yard.stores[server].history(obj) for server in EVERYBODY] == before
