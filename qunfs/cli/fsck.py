@@ -4,6 +4,7 @@ import errno
 import json
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -90,9 +91,11 @@ def _run(
 ) -> "Report | None":
     """The report; None when somebody has interrupted it.  Raises QunfsError, in groups too."""
     from qunfs.fsck.check import Check
+    from qunfs.fuse_client.belonging import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
-        report = await Check(core, core, loaded.quorums, service, folder, repair, on_progress).run()
+        opening = partial(open_folder, loaded)
+        report = await Check(core, core, loaded.quorums, service, folder, repair, on_progress, opening).run()
         if loaded.replicates_contents:
             from qunfs.cli.contents_work import check_copies
 

@@ -13,6 +13,7 @@ from qunfs.fsck.lagging import Lagging, by_server, has_lost
 from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.repairing import Repairs
 from qunfs.fsck.walk import Walk
+from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
@@ -35,6 +36,7 @@ class Check:
     contents: Path | None = None
     repair: bool = False
     on_progress: Callable[[str], None] = _silent
+    open_folder: Callable[[Path], ContentStore] = ContentStore
 
     async def run(self) -> Report:
         """Check, and repair if wanted.  Raises LocalError when too few replicas answer."""
@@ -82,7 +84,7 @@ class Check:
             return
         self.on_progress(f"looking at {self.contents}")
         try:
-            check = ContentsCheck(self.contents, self.core)
+            check = ContentsCheck(self.contents, self.core, self.open_folder)
         except LocalError as error:
             report.notes.append(f"contents were not looked at: {error}")
             return

@@ -5,7 +5,7 @@ may want to see them first.  What is missing cannot be made again.
 """
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, count
 from pathlib import Path
 from typing import Final
@@ -30,12 +30,14 @@ _TOGETHER: Final = 256
 class ContentsCheck:
     """The check of one folder; holds its lock, so that nobody can mount with it meanwhile.
 
-    Raises LocalError when a mount has it, or has left updates there that the replicas may lack.
+    Raises LocalError when it is foreign, or a mount has it or has left updates there that the replicas may lack.
     """
 
-    def __init__(self, folder: Path, core: QueryUpdate) -> None:
+    def __init__(
+        self, folder: Path, core: QueryUpdate, open_folder: Callable[[Path], ContentStore] = ContentStore
+    ) -> None:
         self._folder, self._core = folder, core
-        self._store = ContentStore(folder)
+        self._store = open_folder(folder)
         self.files = 0
         try:
             if JournalFile(folder).backlog().entries:

@@ -19,6 +19,7 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Vault
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.fsck.walk import SUPERUSER
+from qunfs.fuse_client.belonging import open_folder
 from qunfs.fuse_client.contents import ContentStore, is_cut, is_marked, read_all
 from qunfs.fuse_client.journal import JournalFile
 from qunfs.nfs.service import MetadataService
@@ -52,10 +53,10 @@ class _Stays(Exception):
 
 
 async def push(survey: Survey, service: MetadataService, vault: Vault, folder: Path, dry_run: bool) -> Pushed:
-    """Raises LocalError when the folder is in use or has unsent updates, and when servers take no more blocks."""
+    """Raises LocalError for a folder that is foreign, in use or has unsent updates, and when servers are full."""
     if not os.path.exists(folder / "store"):  # noqa: ASYNC240 - nothing else runs yet
         raise LocalError(f"{folder} is no contents folder: name one with --contents, or its client with --client")
-    with closing(ContentStore(folder)) as store:
+    with closing(open_folder(survey.core.cluster, folder)) as store:
         if JournalFile(folder).backlog().entries:
             raise LocalError(f"{folder} holds updates that its last mount has not sent: mount and unmount it first")
         return await _Push(survey, service, vault, store, dry_run).run()
