@@ -118,13 +118,13 @@ class Census:
         quorums: QuorumSystem,
         on_progress: Callable[[str], None],
         on_unsettled: Callable[[int], None] | None = None,
-        on_used: Callable[[int, LogicalTimestamp], None] | None = None,
+        everything: bool = False,
     ) -> None:
         """``on_unsettled`` gets each object that is there although no quorum lists the same version of it.
 
-        ``on_used`` gets each id of the namespace unless a quorum has nothing of it, and a version that has no state.
+        With ``everything``, also what is gone or half made counts as being there, unless a quorum has no record of it.
         """
-        self._on_unsettled, self._on_used = on_unsettled, on_used
+        self._on_unsettled, self._everything = on_unsettled, everything
         self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
@@ -200,10 +200,8 @@ class Census:
         if len(by_version) > 1 or newest.time <= 1 or not self._quorums.contains_quorum(by_version[newest]):
             self.litter.listed(obj, listings, heard)
         self._compare(obj, newest, listings, heard)
-        if self._on_used and is_valid(obj) and not self._is_unused(listings, heard):
-            gone = [server for server, listed in listings.items() if listed.lt == newest and not listed.present]
-            self._on_used(obj, newest if self._quorums.exceeds_malevolent(mask_of(gone)) else ZERO_TIMESTAMP)
-        is_there = is_valid(obj) and self._may_be_there(listings)
+        is_there = not self._is_unused(listings, heard) if self._everything else self._may_be_there(listings)
+        is_there = is_there and is_valid(obj)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
             self._on_unsettled(obj)
         return is_there

@@ -59,15 +59,9 @@ async def histories_of(
     return [*shown]
 
 
-def at_rest(quorums: QuorumSystem, histories: Histories) -> Candidate | None:
-    """The record with which the histories of a quorum end, unless it is a barrier.
-
-    No rival of it that exists by now can be established any more (docs/protocol.md, "Objects at rest").
-    """
+def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
+    """Whether the histories of a quorum end in one record that is no barrier (docs/protocol.md, "Objects at rest")."""
     holders: dict[Candidate, int] = {}
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server
-    for record, mask in holders.items():
-        if record.kind is not Kind.BARRIER and quorums.contains_quorum(mask):
-            return record
-    return None
+    return any(record.kind is not Kind.BARRIER and quorums.contains_quorum(mask) for record, mask in holders.items())

@@ -12,7 +12,6 @@ from typing import Final
 from qunfs.blocks import tree
 from qunfs.blocks.names import HOLE
 from qunfs.fsck.namespace_database import Book
-from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 
 _SCHEMA: Final = (
     "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
@@ -20,7 +19,7 @@ _SCHEMA: Final = (
     "CREATE INDEX node ON block (depth, name) WHERE depth > 0",
     "CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID",
     "CREATE TABLE local (id INTEGER PRIMARY KEY)",
-    "CREATE TABLE unsettled (id INTEGER PRIMARY KEY, empty BLOB)",
+    "CREATE TABLE unsettled (id INTEGER PRIMARY KEY)",
 )
 _HURT: Final = """
 WITH RECURSIVE hurt (name, depth) AS (
@@ -47,13 +46,9 @@ class Inventory(Book):
         """A file whose contents are in some client's folder."""
         self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
 
-    def take_unsettled(self, obj: int, empty: LogicalTimestamp = ZERO_TIMESTAMP) -> None:
-        """An object whose last update may be half done, and a version in which it has no state."""
-        self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?, ?)", (obj, empty.pack()))
-
-    def is_empty_at(self, obj: int, version: LogicalTimestamp) -> bool:
-        """Whether such an object is known to have no state in a version."""
-        return bool(self.rows("SELECT 1 FROM unsettled WHERE id = ? AND empty = ?", obj, version.pack()))
+    def take_unsettled(self, obj: int) -> None:
+        """An object whose last update may be half done."""
+        self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))
 
     def take_blocks(self, names: Iterable[bytes], depth: int, parent: bytes) -> None:
         rows = [(name, depth, parent) for name in set(names) - {HOLE}]

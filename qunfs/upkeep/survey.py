@@ -13,14 +13,14 @@ from qunfs.blocks import tree
 from qunfs.blocks.sealing import Damaged, Seal
 from qunfs.driver.client import QuClient
 from qunfs.fsck.census import Census
-from qunfs.fsck.histories import TOGETHER, at_rest, histories_of
+from qunfs.fsck.histories import TOGETHER, histories_of, is_at_rest
 from qunfs.fsck.lagging import settle as settle_object
 from qunfs.fsck.litter import SAMPLE
 from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
-from qunfs.objects.ids import ROOT, is_file
+from qunfs.objects.ids import ROOT, TOPOLOGY, is_file
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
@@ -54,10 +54,11 @@ class Survey:
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
         """Tell of each file that is there all the while.  ``settle``: first decide the updates that are half done."""
         await self._require_no_load()
-        on_used = self.inventory.take_unsettled if settle else None
-        census = Census(self.core, self.holders.quorums, self._say, on_used=on_used)
+        on_unsettled = self.inventory.take_unsettled if settle else None
+        census = Census(self.core, self.holders.quorums, self._say, on_unsettled, everything=settle)
         await census.take(self.inventory.note_listed)
-        await self._settle(census.answering)
+        if settle:
+            await self._settle(census.answering)
         await self._read_files("listed", on_file)
         await census.litter.mistyped(self._mistyped, census.answering)
         self.litter = census.litter.by_client()
@@ -88,20 +89,20 @@ class Survey:
     async def _settle(self, servers: Sequence[int]) -> None:
         """A killed client's commit can escape one quorum and be completed by another days later.
 
-        Once its file is at rest, it has either happened or never will.  That may be after the lists were made, so
-        they do not say whether the file is there.
+        After this it has either happened or never will (docs/protocol.md, "Objects at rest").  Each object is looked
+        at twice, and lists that agree are as good as the first look.
         """
-        inventory, quorums = self.inventory, self.holders.quorums
-        done, total = 0, inventory.count("unsettled")
-        for page in inventory.ids("unsettled", TOGETHER):
-            files, restless = list(filter(is_file, page)), []
-            shown = await histories_of(self.core, quorums, servers, files) if files else []
-            for obj, histories in zip(files, shown, strict=True):
-                record = at_rest(quorums, histories)
-                if record is None:
-                    restless.append(obj)
-                if record is None or not inventory.is_empty_at(obj, record.src):
-                    inventory.note_listed([obj])
+        self.inventory.take_unsettled(TOPOLOGY)
+        self.inventory.note_listed([TOPOLOGY])
+        for table in ("unsettled", "listed"):
+            await self._bring_to_rest(table, servers)
+
+    async def _bring_to_rest(self, table: str, servers: Sequence[int]) -> None:
+        """Not only files: a commit may be part of a group, which a repair of a directory hides on its files."""
+        quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
+        for page in self.inventory.ids(table, TOGETHER):
+            shown = await histories_of(self.core, quorums, servers, page)
+            restless = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
             for start in range(0, len(restless), _SETTLED_TOGETHER):
                 async with trio.open_nursery() as nursery:
                     for obj in restless[start : start + _SETTLED_TOGETHER]:

@@ -7,7 +7,7 @@ import pytest
 
 from qunfs.cli.litter import litter_lines, litter_objects
 from qunfs.fsck import census
-from qunfs.fsck.histories import at_rest, histories_of
+from qunfs.fsck.histories import histories_of, is_at_rest
 from qunfs.fsck.litter import Litter
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
@@ -62,7 +62,7 @@ async def test_an_object_of_a_wrong_type_is_settled_all_the_same() -> None:
     yard = Yard()
     yard.send(yard.on_unused([FILE]), [0, 1, 2, 3])
     assert await yard.survey(settle=True) == ({}, {GUEST: 1})
-    assert at_rest(yard.quorums, {server: yard.stores[server].history(FILE) for server in EVERYBODY}) is not None
+    assert is_at_rest(yard.quorums, yard.histories(FILE))
 
 
 async def test_updates_that_few_replicas_have_of_a_file_in_use_are_litter() -> None:

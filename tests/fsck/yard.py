@@ -26,7 +26,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import Authenticator, column
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.history import Kind, ObjectHistorySet
+from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery, pack_update, pack_update_body
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Operation
 from qunfs.protocol.model.parsing import parse_reply_untrusted
@@ -185,6 +185,9 @@ class Yard:
         return (await rebuild._follow(self, self.quorums, server, _quiet))[1]
 
     # ---- the guest
+
+    def histories(self, obj: int) -> dict[int, ReplicaHistory]:
+        return {server: store.history(obj) for server, store in self.stores.items()}
 
     def view(self, obj: int, servers: Iterable[int]) -> ObjectHistorySet:
         return view_of(obj, {server: self.stores[server].history(obj) for server in servers})

@@ -85,6 +85,19 @@ def test_a_lying_and_an_empty_replica_hide_no_file(house: House, monkeypatch: py
     assert (house.do(User.read, b"file"), house.do(User.attributes, b"file")) == (DATA, before)
 
 
+def test_the_commands_name_a_client_that_has_littered() -> None:
+    async def litter(user: User) -> None:
+        for obj in (5000, 5001):
+            await user.survey.core.update(Call("counter.increment", ((obj, "junk"),), pack(None), SUPERUSER, obj))
+
+    with temporary_replicas(0, "async", clients=1, contents="replicated") as system:
+        house = House(system.cluster)
+        house.do(litter)
+        for command in ("contents gc", "contents scrub", "fsck"):
+            assert "client client-1 has left at least 2 objects" in house.text(command)
+            assert house.json(command)["litter"] == [{"client": 1, "name": "client-1", "objects": 2}]
+
+
 def test_a_node_that_comes_back_finds_its_blocks(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = BlockClient.usage
 

@@ -3,19 +3,22 @@
 import pytest
 
 from qunfs.fsck import census
-from qunfs.fsck.histories import at_rest
+from qunfs.fsck.histories import histories_of, is_at_rest
 from qunfs.fsck.lagging import settle
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import Reply, RollReply
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
+from qunfs.protocol.model.messages import Listed, Reply, RollReply
 from qunfs.protocol.model.packing import pack
+from qunfs.upkeep import survey
 from tests.fsck.yard import Yard
 
 OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
 EVERYBODY = range(6)
+FILE = (1 << 61) + 100
 
 
 async def written(yard: Yard) -> int:
@@ -75,7 +78,7 @@ async def test_renewals_of_one_version_are_not_one_record() -> None:
     yard.send(yard.repair(Kind.COPY, yard.view(obj, range(5))), range(4))
     shown = {server: yard.stores[server].history(obj) for server in range(4)} | {4: before}
     assert len({history.head.src for history in shown.values()}) == 1
-    assert at_rest(yard.quorums, shown) is None
+    assert not is_at_rest(yard.quorums, shown)
 
 
 @pytest.mark.parametrize("away", ["down", "skipped"])
@@ -84,7 +87,7 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
 ) -> None:
     """Three replicas have it: one lists it, one lies, and one is not heard."""
     monkeypatch.setattr(census, "_PAGE", 4)
-    yard, obj = Yard(), (1 << 61) + 100
+    yard, obj = Yard(), FILE
     yard.send(yard.on_unused([obj], kind="attr"), [0, 1, 2])
     if away == "down":
         yard.down = {2}
@@ -99,13 +102,68 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
 
     yard.lies[1] = hide
     await yard.survey(settle=True)
-    assert at_rest(yard.quorums, {server: yard.stores[server].history(obj) for server in EVERYBODY}) is not None
+    assert is_at_rest(yard.quorums, yard.histories(obj))
+
+
+def creation(yard: Yard, obj: int) -> Request:
+    """An update of a file and a directory, as a group with a commit is."""
+    argument = pack((ROOT, b"file", obj, changes_of(sattr3(mode=0o644)), None))
+    views = [yard.view(one, range(yard.quorums.q)) for one in (ROOT, obj)]
+    return yard.method(views, "dir.create", ("dir", "attr"), argument)
+
+
+def skip(yard: Yard, obj: int, barred: list[int], server: int) -> None:
+    """A repair of one object goes so far that one server drops what was half done, on all its objects."""
+    assert yard.send(yard.repair(Kind.BARRIER, yard.view(obj, barred)), barred) == barred
+    assert yard.send(yard.repair(Kind.COPY, yard.view(obj, barred)), [server]) == [server]
+
+
+async def test_an_update_that_the_repair_of_a_directory_hides_on_a_file_is_decided() -> None:
+    """Replica 2 may have its vouchers already, and make it repairable with replica 1 and a liar."""
+    yard = Yard()
+    create = creation(yard, FILE)
+    yard.send(create, [0, 1])
+    skip(yard, ROOT, [0, 1, 3, 4, 5], 0)
+    assert is_at_rest(yard.quorums, yard.histories(FILE))
+    await yard.survey(settle=True)
+    assert yard.send(create, [2]) == []
+
+
+async def test_an_update_that_moves_during_one_look_is_decided(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two replicas take it after they have answered, and two drop it before.  Four and a liar are repairable."""
+    yard, looks = Yard(1, 3), []
+    create, rest = creation(yard, FILE), list(range(6, 12))
+    yard.send(create, range(4))
+
+    async def look(*arguments):
+        looks.append(await histories_of(*arguments))
+        if len(looks) > 1:
+            return looks[-1]
+        assert yard.send(create, [4, 5]) == [4, 5]
+        skip(yard, ROOT, [0, 1, 2, *rest], 2)
+        skip(yard, FILE, [0, 1, 3, *rest], 3)
+        late = await histories_of(*arguments)
+        shown = [{**early, 2: then[2], 3: then[3]} for early, then in zip(looks[0], late, strict=True)]
+        assert all(is_at_rest(yard.quorums, histories) for histories in shown)
+        return shown
+
+    monkeypatch.setattr(survey, "histories_of", look)
+    await yard.survey(settle=True)
+    assert all(is_at_rest(yard.quorums, yard.histories(obj)) for obj in (ROOT, FILE))
+
+
+async def test_a_replica_lists_an_object_whose_only_record_it_has_dropped() -> None:
+    """So a quorum that lists nothing of an id has never accepted anything there."""
+    yard = Yard()
+    yard.send(creation(yard, FILE), [0, 1])
+    skip(yard, ROOT, [0, 1, 3, 4, 5], 0)
+    yard.stores[0].checkpoint()
+    assert yard.stores[0].roll(TOPOLOGY, 9) == ([Listed(FILE, ZERO_TIMESTAMP, False)], False)
 
 
 async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autojump_clock) -> None:
-    yard, obj, replies = Yard(), (1 << 61) + 100, []
-    argument = pack((1, b"file", obj, changes_of(sattr3(mode=0o644)), None))
-    create = yard.method([yard.view(1, range(5)), yard.view(obj, range(5))], "dir.create", ("dir", "attr"), argument)
+    yard, obj, replies = Yard(), FILE, []
+    create = creation(yard, obj)
     assert yard.send(create, [0]) == [0]
 
     def complete(reply: Reply) -> Reply:
@@ -121,6 +179,6 @@ async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autoj
 async def test_files_at_rest_are_not_updated() -> None:
     yard = Yard()
     obj = await yard.create(b"file")
-    before = [yard.stores[server].history(obj) for server in EVERYBODY]
+    before = yard.histories(obj)
     await yard.survey(settle=True)
-    assert [yard.stores[server].history(obj) for server in EVERYBODY] == before
+    assert yard.histories(obj) == before

@@ -1,14 +1,17 @@
 """Upkeep that litter stops, that blames the wrong client, or that lets a collected commit come back."""
 
+from collections import Counter
+
 from qunfs.fsck import census, histories, lagging, walk
 from qunfs.fsck.census import Census
 from qunfs.fsck.litter import Litter
 from qunfs.fsck.walk import SUPERUSER
+from qunfs.objects.ids import is_file
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.survey import Survey
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.patching import replace, wrap
 
 LISTS = "docs/protocol.md, Lists of objects"
 REST = "docs/protocol.md, Objects at rest"
@@ -76,32 +79,49 @@ def wrong_types_stop_the_settling() -> None:
     replace(lagging.settle, settle)
 
 
-def _agreed(quorums, shown, record_of, key):
-    records = [record_of(history) for history in shown.values()]
-    return next((one for one in records if sum(key(other) == key(one) for other in records) >= quorums.q), None)
+def _agreed(quorums, shown) -> bool:
+    return max(Counter(shown).values(), default=0) >= quorums.q
 
 
 @mutant("a barrier is no rest", REST, f"{REVIVAL}a_copy_that_was_held_back_under_a_barrier_revives_nothing")
 def agreed_versions_are_at_rest() -> None:
     """A copy that was held back brings a commit back whose blocks are gone."""
-    replace(histories.at_rest, lambda quorums, shown: _agreed(quorums, shown, lambda h: h.head, lambda r: r.src))
+    replace(histories.is_at_rest, lambda quorums, shown: _agreed(quorums, [h.head.src for h in shown.values()]))
 
 
 @mutant("a barrier is no rest", REST, f"{REVIVAL}a_barrier_that_all_hold_is_no_rest")
 def agreed_barriers_are_at_rest() -> None:
     """Either version may still be copied."""
-    replace(histories.at_rest, lambda quorums, shown: _agreed(quorums, shown, lambda h: h.latest, lambda r: r))
+    replace(histories.is_at_rest, lambda quorums, shown: _agreed(quorums, [h.latest for h in shown.values()]))
 
 
 @mutant("one record at a quorum", REST, f"{REVIVAL}renewals_of_one_version_are_not_one_record")
 def renewals_are_at_rest_together() -> None:
     """A server that missed the barrier takes a rival's copy."""
 
-    def at_rest(quorums, shown):
-        record = _agreed(quorums, shown, lambda h: h.latest, lambda r: r.src)
-        return None if record is None or record.kind is Kind.BARRIER else record
+    def is_at_rest(quorums, shown) -> bool:
+        return _agreed(quorums, [h.latest.src for h in shown.values() if h.latest.kind is not Kind.BARRIER])
 
-    replace(histories.at_rest, at_rest)
+    replace(histories.is_at_rest, is_at_rest)
+
+
+@mutant(
+    "directories are settled", REST, f"{REVIVAL}an_update_that_the_repair_of_a_directory_hides_on_a_file_is_decided"
+)
+def only_files_are_settled() -> None:
+    """A group comes back by its directory."""
+
+    async def refresh(real, self, obj: int) -> None:
+        if is_file(obj):
+            await real(self, obj)
+
+    wrap(Survey._refresh, refresh)
+
+
+@mutant("gc looks twice", REST, f"{REVIVAL}an_update_that_moves_during_one_look_is_decided")
+def one_look_finds_rest() -> None:
+    """An update moves from the replicas that have yet to answer to those that have."""
+    replace(Survey._settle, lambda self, servers: self._bring_to_rest("listed", servers))
 
 
 @mutant("only a quorum rules a file out", REST, f"{REVIVAL}a_new_file_that_one_list_alone_shows_is_decided")
@@ -113,7 +133,11 @@ def unheard_replicas_have_nothing() -> None:
 @mutant("what is settled is read", REST, f"{REVIVAL}a_file_that_is_completed_after_the_lists_were_made_is_found")
 def lists_say_which_files_are_read() -> None:
     """A file comes to be without its blocks."""
-    returns(Inventory.is_empty_at, True)
+
+    def without_what_is_half_made(real, self, obj, listings, heard) -> bool:
+        return real(self, obj, listings, heard) and self._may_be_there(listings)
+
+    wrap(Census._weigh, without_what_is_half_made)
 
 
 @mutant("b+1 servers blame", BLAME, f"{LITTER}a_liar_has_nobody_blamed_and_nobody_for_more")
