@@ -1,6 +1,6 @@
 """Errors of tasks arrive in nested groups, and a user is told of one."""
 
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.system_errors import is_expected
 
 
 def leaves(error: BaseException) -> list[BaseException]:
@@ -13,4 +13,4 @@ def leaves(error: BaseException) -> list[BaseException]:
 def main_error(error: BaseException) -> BaseException:
     """Tasks that fail together mostly have one reason, so the first will do.  But it must not hide a bug or Ctrl-C."""
     errors = leaves(error)
-    return next((one for one in errors if not isinstance(one, QunfsError | OSError)), errors[0])
+    return next((one for one in errors if not is_expected(one)), errors[0])

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from qunfs import whereabouts
 from qunfs.fuse_checks import fusermount, require_fusermount
-from qunfs.paths import write_draft
+from qunfs.paths import read_small, write_draft
 from qunfs.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
 from qunfs.protocol.model.errors import LocalError
 
@@ -97,7 +97,7 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
     running: list[MountRecord] = []
     left: list[tuple[Path, MountRecord]] = []
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
-        with contextlib.suppress(OSError, ValueError, TypeError):  # gone meanwhile, or of another release
+        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):  # gone, or of another release
             record = _read_record(path)
             if works_in(record.pid, cluster):
                 running.append(record)
@@ -227,7 +227,7 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
 
 
 def _read_record(path: Path) -> MountRecord:
-    record = MountRecord(**json.loads(path.read_text()))
+    record = MountRecord(**json.loads(read_small(path, 16 << 20)))
     paths = {name: os.fsdecode(str(getattr(record, name)).encode(errors="surrogateescape")) for name in _PATHS}
     return MountRecord(**asdict(record) | paths)
 

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs import whereabouts
-from qunfs.paths import absolute, make_folder, open_log, write_draft
+from qunfs.paths import absolute, make_folder, open_log, read_small, write_draft
 from qunfs.protocol.model.errors import LocalError
+from qunfs.system_errors import process_remedy
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -154,8 +155,10 @@ def server_log(cluster: "Cluster", server: int) -> Path:
 def replica_pid(cluster: "Cluster", server: int) -> int | None:
     """The process that runs a replica on this machine, or None."""
     try:
-        pid = int(_pid_file(cluster, server).read_text("ascii"))
-    except (OSError, ValueError):
+        pid = int(read_small(_pid_file(cluster, server)))
+    except (OSError, ValueError) as error:
+        if isinstance(error, OSError) and process_remedy(error):  # that does not say that none runs
+            raise
         return None
     words = arguments_of(pid) if pid > 0 and _runs(pid) else []
     numbers = [after for word, after in pairwise(words) if word == "--server"]
@@ -344,7 +347,7 @@ def _strike(cluster: "Cluster", server: int, pid: int) -> None:
     """A process runs a replica no more."""
     path = _pid_file(cluster, server)
     with contextlib.suppress(FileNotFoundError, ValueError), _pid_files(cluster):
-        if int(path.read_text("ascii")) == pid:
+        if int(read_small(path)) == pid:
             path.unlink()
 
 

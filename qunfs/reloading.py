@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from qunfs import processes, whereabouts
-from qunfs.paths import write_draft
+from qunfs.paths import read_small, write_draft
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -46,8 +46,8 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
 def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
     """What a replica's process has told last, None when that is nothing: it may be of an older release."""
     try:
-        word = Word(**json.loads(_word_file(cluster, server).read_text()))
-    except (OSError, ValueError, TypeError):
+        word = Word(**json.loads(read_small(_word_file(cluster, server))))
+    except (OSError, ValueError, TypeError, RecursionError):
         return None
     return word if word.pid == pid else None
 

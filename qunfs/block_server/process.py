@@ -18,6 +18,7 @@ from qunfs.blocks import buffers
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.system_errors import explained, process_remedy
 
 MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
 
@@ -53,9 +54,10 @@ def run(
         else:
             log.error("block server %d stops: cannot use %s (%s): check that disk", server, path, error)
     except OSError as error:
-        log.error("block server %d stops: cannot use %s (%s): check that disk", server, directory, error.strerror)
+        remedy = process_remedy(error) or "check that disk"
+        log.error("block server %d stops: cannot use %s (%s): %s", server, directory, error.strerror, remedy)
     except QunfsError as error:
-        log.error("block server %d stops: %s", server, error)
+        log.error("block server %d stops: %s", server, explained(error) or error)
     return 1
 
 

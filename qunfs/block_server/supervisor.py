@@ -15,6 +15,7 @@ from typing import Final
 
 from qunfs import processes
 from qunfs.cluster import Cluster
+from qunfs.paths import read_small
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
@@ -81,7 +82,7 @@ def pid_file(cluster: Cluster, server: int) -> Path:
 def block_pid(cluster: Cluster, server: int) -> int | None:
     """The process of a block server that listens on this machine, or None."""
     try:
-        pid = int(pid_file(cluster, server).read_text("ascii"))
+        pid = int(read_small(pid_file(cluster, server)))
     except (OSError, ValueError):
         return None
     is_it = processes.works_in(pid, cluster) and processes.listens(pid, cluster.servers[server].block_port)

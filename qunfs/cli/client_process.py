@@ -37,7 +37,7 @@ Announce = Callable[..., None]
 
 def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
     """The one error to tell the user of.  Raises the group if a bug is in it."""
-    expected, others = group.split((LocalError, OSError))
+    expected, others = group.split(lambda error: isinstance(error, LocalError | OSError | MemoryError))
     if expected is None or others is not None:
         raise group
     return LocalError(in_words(main_error(expected)))

@@ -24,7 +24,7 @@ class _LogFile:
         self._folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)  # the cluster's directory may be moved
         self._path = f"/proc/self/fd/{self._folder}/{path.name}"
         given = os.environ.get(LIMIT_VARIABLE, "")
-        self._bytes_max = (int(given) if given.isdecimal() else MEGABYTES) << 20
+        self._bytes_max = (int(given) if re.fullmatch("[0-9]{1,20}", given) else MEGABYTES) << 20
 
     def tend(self) -> None:
         with contextlib.suppress(OSError):  # another process is at it, or the disk is full: the next line tries again

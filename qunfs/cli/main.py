@@ -3,18 +3,23 @@
 import contextlib
 import logging
 import os
+import re
 import sys
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 
 from qunfs.cli.output import in_words
 from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.cli.task_dump import dump_on_signal
 from qunfs.exception_groups import leaves
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.system_errors import is_expected
 
 EXIT_FAILED = 1
+EXIT_USAGE = 2
 EXIT_INTERRUPTED = 130
+_DIGITS_MAX = 255
+"""No name of a file is longer.  Python refuses to make an int or a float of a number that is much longer."""
 
 
 def run(words: Sequence[str]) -> None:
@@ -23,6 +28,7 @@ def run(words: Sequence[str]) -> None:
     Replicas and mounts are started by other commands, many at a time, and understand what those write by themselves:
     to load the parser costs more than all else that a replica does to start.
     """
+    _refuse_endless_numbers(words)
     if words[:1] == ["serve"]:
         from qunfs.cli import serve_process
 
@@ -43,6 +49,13 @@ def run(words: Sequence[str]) -> None:
     program(words)(words, prog_name="qunfs")
 
 
+def _refuse_endless_numbers(words: Sequence[str]) -> None:
+    for word in takewhile(lambda word: word != "--" or words[0] != "trace", words):  # the rest is another program's
+        if any(len(digits) > _DIGITS_MAX for digits in re.findall(r"\d+", word)):
+            last_words(f"qunfs: {word[:20]!r}...: a number of more than {_DIGITS_MAX} digits; give a smaller one\n")
+            sys.exit(EXIT_USAGE)
+
+
 @contextlib.contextmanager
 def plain_errors(program: str, exit_code: int) -> Iterator[None]:
     """Around a whole program: what qunfs or the system refuses becomes one line, and only a bug a traceback."""
@@ -57,11 +70,11 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
             flush_output()
     except KeyboardInterrupt:
         sys.exit(EXIT_INTERRUPTED)
-    except (QunfsError, OSError, BaseExceptionGroup) as raised:
+    except (Exception, BaseExceptionGroup) as raised:
         errors = [error for error in leaves(raised) if not isinstance(error, KeyboardInterrupt)]
         if not errors:
             sys.exit(EXIT_INTERRUPTED)
-        if os.environ.get("QUNFS_TRACEBACK") or not all(isinstance(error, QunfsError | OSError) for error in errors):
+        if os.environ.get("QUNFS_TRACEBACK") or not all(map(is_expected, errors)):
             raise
         if not isinstance(errors[0], BrokenPipeError):  # the reader has seen enough
             last_words(f"{program}: {in_words(errors[0])}\n")

@@ -5,6 +5,8 @@ import shlex
 import sys
 from typing import TYPE_CHECKING, Final
 
+from qunfs.system_errors import explained
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -19,15 +21,15 @@ _REMEDIES: Final = {
     errno.EACCES: "run this as the owner of the files, or have them given to this user (chown -R)",
     errno.EPERM: "run this as the owner of the files, or as root",
     errno.ENOENT: "check the path",
-    errno.ENOSPC: "make room there",
-    errno.EROFS: "choose a place that can be written to",
-    errno.EMFILE: "allow more (ulimit -n)",
+    errno.EAGAIN: "if processes have run out, allow more (ulimit -u, TasksMax=)",
     errno.ENOTCONN: "if a mount has lost its process, end it with: qunfs umount",
 }
 
 
 def in_words(error: BaseException) -> str:
     """An error for the user; one of the system gets its remedy, if we know one."""
+    if shortage := explained(error):
+        return shortage
     if not isinstance(error, OSError) or error.errno not in _REMEDIES:
         return str(error)
     where = "" if error.filename is None else f"{error.filename}: "

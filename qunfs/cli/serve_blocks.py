@@ -6,10 +6,10 @@ import sys
 
 from qunfs import cluster
 from qunfs.block_server import process, supervisor
-from qunfs.cli.output import log_to_standard_error
+from qunfs.cli.output import in_words, log_to_standard_error
 from qunfs.cli.task_dump import dump_on_signal
 from qunfs.cluster import taken
-from qunfs.protocol.model.errors import LocalError
+from qunfs.system_errors import is_expected
 
 
 def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:
@@ -22,8 +22,10 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     line = socket.socket(fileno=0) if asked else None
     try:
         return process.run(taken.take(cluster.load(directory)), int(server), durability == "sync", line=line)
-    except LocalError as error:
-        return f"block server {server} stops: {error}"
+    except Exception as error:
+        if not is_expected(error):
+            raise
+        return f"block server {server} stops: {in_words(error)}"
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from qunfs.cli.output import Status, in_words, ways_out
 from qunfs.cli.streams import last_words
 from qunfs.exception_groups import main_error
+from qunfs.system_errors import is_expected
 
 if TYPE_CHECKING:
     from qunfs.cluster import Client, Cluster
@@ -132,13 +133,11 @@ def not_done(error: BaseException, failed: int) -> int:
     import sqlite3
     import traceback
 
-    from qunfs.protocol.model.errors import QunfsError
-
     inner = main_error(error)
     if isinstance(inner, KeyboardInterrupt):
         last_words("interrupted\n")
         return EXIT_INTERRUPTED
-    if isinstance(inner, QunfsError | OSError | sqlite3.Error):
+    if is_expected(inner) or isinstance(inner, sqlite3.Error):
         last_words(f"qunfs: {in_words(inner)}\n")
     else:
         last_words("".join(traceback.format_exception(error)))

@@ -42,7 +42,7 @@ from qunfs.protocol.model.errors import LocalError
 
 def enable_contents(directory: Path | str, key_file: Path | None = None) -> Cluster:
     """A cluster with replicated contents, under a new key or that in a file; one that has them stays as it is."""
-    key = None if key_file is None else read_key(key_file)
+    key = None if key_file is None else read_key(key_file, may_be_pipe=True)
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
             new = with_contents(cluster, key)

@@ -23,6 +23,7 @@ from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
 _PORTS: Final = range(20000, 32768)
 """Below Linux's ephemeral ports, which an outgoing connection may hold just when a replica restarts."""
+_CLIENTS_RULE: Final = f"a cluster needs 1 to {CLIENTS_MAX} clients with different names"
 
 
 def create(
@@ -47,9 +48,10 @@ def create(
     directory = absolute(Path(directory))
     n = None if addresses is None else len(addresses)
     quorums = threshold(b, t, n) if levels is None else recursive_threshold(levels, n)
+    _check_counts(quorums, clients if isinstance(clients, int) else len(clients))
     names = [f"client-{i + 1}" for i in range(clients)] if isinstance(clients, int) else list(clients)
     addresses = _free_addresses(quorums.n) if addresses is None else addresses
-    _check_arguments(quorums, names, addresses)
+    _check_arguments(names, addresses)
     if contents not in CONTENTS:
         raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
     genesis = genesis or Genesis(os.getuid(), os.getgid(), 0o755, time.time_ns())
@@ -64,13 +66,19 @@ def create(
     return load(directory)
 
 
-def _check_arguments(quorums: QuorumSystem, names: Sequence[str], addresses: Sequence[tuple[str, int]]) -> None:
+def _check_counts(quorums: QuorumSystem, clients: int) -> None:
+    """Before anything is made so many times."""
     if quorums.n > DEFAULT_LIMITS.servers_max:
         raise LocalError(
             f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
         )
-    if not 1 <= len(names) <= CLIENTS_MAX or len(set(names)) < len(names):
-        raise LocalError(f"a cluster needs 1 to {CLIENTS_MAX} clients with different names")
+    if not 1 <= clients <= CLIENTS_MAX:
+        raise LocalError(_CLIENTS_RULE)
+
+
+def _check_arguments(names: Sequence[str], addresses: Sequence[tuple[str, int]]) -> None:
+    if len(set(names)) < len(names):
+        raise LocalError(_CLIENTS_RULE)
     for name in names:
         check_name(name)
     for host, port in addresses:

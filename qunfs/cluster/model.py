@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
-from qunfs.paths import read_small
+from qunfs.paths import SMALL_BYTES_MAX, read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -285,10 +285,10 @@ def _holds(directory: Path, pinned_der: bytes) -> bool:
         return False
 
 
-def read_key(path: Path) -> bytes:
+def read_key(path: Path, may_be_pipe: bool = False) -> bytes:
     """The key of replicated contents in a file.  Raises LocalError."""
     with contextlib.suppress(ValueError):
-        if len(key := bytes.fromhex(_read_private(path))) == 32:
+        if len(key := bytes.fromhex(_read_private(path, may_be_pipe))) == 32:
             return key
     raise LocalError(f"{path}: not 64 hexadecimal digits; copy it from another client")
 
@@ -330,11 +330,14 @@ def _can_be_ours(host: str) -> bool:
     return True
 
 
-def _read_private(path: Path) -> str:
+def _read_private(path: Path, may_be_pipe: bool = False) -> str:
     """A private file's text.  Raises LocalError when it is missing or open to others."""
     try:
         if path.stat().st_mode & 0o077:
             raise LocalError(f"{path}: open to other users; run: chmod 600 {path}")
+        if may_be_pipe and path.is_fifo():
+            with path.open("rb") as pipe:
+                return pipe.read(SMALL_BYTES_MAX).decode("ascii")
         return read_small(path).decode("ascii")
     except PermissionError as error:
         remedy = "run this as the owner of the files, or have them given to this user (chown -R)"

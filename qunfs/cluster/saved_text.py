@@ -8,6 +8,8 @@ from typing import Any, Final
 _PLAIN: Final = str.maketrans("\u00a0\u202f\u201c\u201d\u201e\u2018\u2019", '  """\'\'', "\ufeff\u200b\x1a")
 """Fixed spaces, typographic quotes, and marks that nobody sees."""
 _BOOLEAN: Final = r"(?im)=[ \t]*(true|false)(?=[ \t]*(#|$))"
+_ENDLESS_KEY: Final = r"""(?m)^[ \t\[]*+(?:(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+){100}"""
+"""Time and memory for parsing a dotted key grow with the square of its parts."""
 
 
 def decoded(saved: bytes) -> str:
@@ -16,7 +18,7 @@ def decoded(saved: bytes) -> str:
     All values are ASCII, so what an 8-bit encoding has beyond that is in a comment, or is refused with its field.
     """
     text = saved.decode(json.detect_encoding(saved), "replace")
-    return re.sub(r"\r+\n|\r", "\n", text)
+    return re.sub(r"\r+\n?", lambda found: "\n" * (1 if found[0][-1] == "\n" else len(found[0])), text)
 
 
 def parsed(saved: bytes) -> dict[str, Any]:
@@ -24,7 +26,11 @@ def parsed(saved: bytes) -> dict[str, Any]:
     text = decoded(saved)
     if not text.strip():
         raise ValueError("it is empty")
+    if re.search(_ENDLESS_KEY, text):
+        raise ValueError("a key has more than 100 parts")
     try:
-        return tomllib.loads(text)
+        fields = tomllib.loads(text)
     except tomllib.TOMLDecodeError:
-        return tomllib.loads(re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN)))
+        fields = tomllib.loads(re.sub(_BOOLEAN, lambda found: found[0].lower(), text.translate(_PLAIN)))
+    repr(fields)  # fails here, and not in a complaint, if a hexadecimal number has thousands of digits
+    return fields

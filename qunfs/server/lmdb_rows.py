@@ -17,6 +17,7 @@ from typing import Final, Literal
 import lmdb
 
 from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.system_errors import process_remedy
 
 Durability = Literal["sync", "async"]
 
@@ -241,10 +242,8 @@ class LmdbRows:
         if self.failure is None:
             self.failure = f"the data in {self._directory} is damaged ({error}): rebuild this server from the others"
             if not is_damaged:
-                self.failure = (
-                    f"cannot keep data in {self._directory} ({error}): free space or repair the disk, "
-                    "then start the server again"
-                )
+                remedy = process_remedy(error) or "free space or repair the disk"
+                self.failure = f"cannot keep data in {self._directory} ({error}): {remedy}, then start the server again"
             self._release()
         return DataLost(self.failure) if is_damaged else StorageError(self.failure)
 

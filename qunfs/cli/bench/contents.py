@@ -15,12 +15,14 @@ def contents(
     parts: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these parts, such as write,read.")] = None,
     faults: OneLevelOption = 1,
     durability: DurabilityOption = Durability.SYNC,
-    files: Annotated[int, typer.Option(min=1, metavar="N", help="Files that PostMark starts with.")] = 500,
-    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = 1000,
+    files: Annotated[int, typer.Option(min=1, max=10**7, metavar="N", help="Files that PostMark starts with.")] = 500,
+    transactions: Annotated[int, typer.Option(min=10, max=10**9, metavar="N", help="Transactions on them.")] = 1000,
     file_mib: Annotated[
         int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
-    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 2048,
+    stream_mib: Annotated[
+        int, typer.Option(min=10, max=10**7, metavar="N", help="Size of the file in the part memory.")
+    ] = 2048,
     against: Annotated[
         Path | None,
         typer.Option(

@@ -34,8 +34,10 @@ def postmark(
     context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
     durability: DurabilityOption = Durability.ASYNC,
-    files: Annotated[int, typer.Option(min=1, metavar="N", help="Files that PostMark starts with.")] = FILES,
-    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = TRANSACTIONS,
+    files: Annotated[int, typer.Option(min=1, max=10**7, metavar="N", help="Files that PostMark starts with.")] = FILES,
+    transactions: Annotated[
+        int, typer.Option(min=10, max=10**9, metavar="N", help="Transactions on them.")
+    ] = TRANSACTIONS,
     direct: Annotated[
         bool, typer.Option("--direct", help="The same actions straight at MetadataService, without FUSE and PostMark.")
     ] = False,
