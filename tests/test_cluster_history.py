@@ -121,6 +121,15 @@ def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str
             assert successor(replace(old, directory=other)).version == new.version
 
 
+def test_what_a_running_process_has_taken_over_counts_for_later_ones(machine: Callable[[str], Path]) -> None:
+    here = machine("here")
+    running = load(here)
+    edit(here, 'rights = "rw"', 'rights = "ro"', step=2)
+    successor(running)
+    with pytest.raises(LocalError, match="version 2 is older than version 3"):
+        taken.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=-1))
+
+
 def test_edits_by_hand_fork_too(machine: Callable[[str], Path]) -> None:
     first, second = machine("first"), machine("second")
     taken.take(edit(first, 'rights = "rw"', 'rights = "ro"'))

@@ -163,7 +163,9 @@ def require_others(loaded: "Cluster", server: int) -> None:
     if not suffices(usable):
         silent = [one for one in range(loaded.n) if one != server and answers[one] is None]
         reasons += [f"{_replicas(silent)} do{'es' if len(silent) == 1 else ''} not answer"] if silent else []
-        reasons += [f"{_replicas(anew)} still learn{'s' if len(anew) == 1 else ''} anew"] if anew else []
+        reasons += (
+            [f"{_replicas(anew)} still {'starts or learns' if len(anew) == 1 else 'start or learn'}"] if anew else []
+        )
         reasons += [one.text for one in older(loaded, answers, ()) if one.version is not None]
     reasons += [
         f"{record.mountpoint} goes by version {record.file_version}"

@@ -21,7 +21,8 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     log_to_standard_error()
     line = socket.socket(fileno=0) if asked else None
     try:
-        return process.run(taken.take(cluster.load(directory)), int(server), durability == "sync", line=line)
+        loaded = taken.take(cluster.load(directory), int(server))
+        return process.run(loaded, int(server), durability == "sync", line=line)
     except Exception as error:
         if not is_expected(error):
             raise

@@ -44,7 +44,8 @@ FILE_BYTES_MAX: Final = 16 << 20
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 NAME_RULE: Final = "1 to 64 letters, digits, '.', '_' or '-', a letter or digit first"
-HOST: Final = re.compile(r"[A-Za-z0-9._:%-]{1,253}")
+HOST: Final = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_:%-]{1,63}(?:\.[A-Za-z0-9_:%-]{1,63})*\.?")
+"""Python does not even look up a name with an empty or a longer part."""
 
 
 def stamp_of(status: os.stat_result) -> Stamp:

@@ -96,7 +96,9 @@ def check_name(name: str) -> None:
 def check_address(host: str, port: int) -> None:
     """Raises LocalError when no server can listen there."""
     if not HOST.fullmatch(host) or not 1 <= port <= 65535:
-        raise LocalError(f"server address {host}:{port}: give host:port with a port from 1 to 65535")
+        raise LocalError(
+            f"server address {host}:{port}: give host:port with a port from 1 to 65535 and a well-formed host"
+        )
 
 
 def _port_range(count: int) -> range:

@@ -81,6 +81,15 @@ def test_an_absurd_cluster_toml_is_refused(tmp_path: Path, make: Callable[[Path]
         cluster.load(tmp_path)
 
 
+@pytest.mark.parametrize("host", ["a..b", ".a", "a" * 64])
+def test_a_host_that_cannot_be_a_name_is_refused(made: Cluster, tmp_path: Path, host: str) -> None:
+    with pytest.raises(LocalError, match="a well-formed host"):
+        cluster.create(tmp_path / "c", b=0, addresses=[(host, 9000)])
+    (tmp_path / "cluster.toml").write_text((made.directory / "cluster.toml").read_text().replace("127.0.0.1", host))
+    with pytest.raises(LocalError, match="must be a host name"):
+        cluster.load(tmp_path)
+
+
 def test_huge_keys_and_notes_are_not_read(made: Cluster, tmp_path: Path) -> None:
     copy = cluster.load(shutil.copytree(made.directory, tmp_path / "c"))
     copy.run_directory.mkdir()

@@ -311,11 +311,12 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
         shutil.copy(missed / "cluster.toml", ours)
         for words in (("reload", ours), ("fsck", ours), ("nfs", ours, "--listen", "127.0.0.1:0")):
             assert "it lets in client lost" in qunfs(*words).stderr
+        done("down", ours)
+        (ours / "cluster.toml.taken").unlink()
+        for words in (("up", ours), ("serve", ours, "--server", "0")):
+            refused = qunfs(*words)
+            assert (refused.returncode, "it lets in client lost" in refused.stderr) == (1, True)
     finally:
         done("down", ours)
-    (ours / "cluster.toml.taken").unlink()
-    for words in (("up", ours), ("serve", ours, "--server", "0")):
-        refused = qunfs(*words)
-        assert (refused.returncode, "it lets in client lost" in refused.stderr) == (1, True)
     blocks = [sys.executable, "-m", "qunfs.cli.serve_blocks", ours, "0", "async", str(os.getpid())]
     assert b"it lets in client lost" in subprocess.run(blocks, capture_output=True, timeout=60).stderr
