@@ -4,6 +4,9 @@ import os
 
 import pytest
 
+from qunfs.protocol.model.messages import Begin
+from qunfs.protocol.replica.life_numbers import MARK_BITS, life_after
+from qunfs.protocol.replica.state_machine import Send
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.running import _in_child
 from tests.simulation import disks, life_liars
@@ -67,6 +70,21 @@ def test_the_oracles_notice(name: str, why: str) -> None:
     found = _in_child(_first_violation, (name,), 600, "the simulator")
     assert found is not None
     assert why in found[1]
+
+
+def test_a_liar_leaves_no_start_behind_that_stops_its_successor() -> None:
+    """It tells one server of a late start in the life that its successor is going to begin.  Seed 2004 did so."""
+    world = disks.DisksWorld(Plan(0, malevolent=1, workload="disks"))
+    (liar,) = world._liars
+    world._calm()
+    liar.call_truce(True)
+    world._have_all_learn()
+    planted = Begin(life_after(0, world.clock.wall_ns(liar.skew_s)), 1000 << MARK_BITS, settled=True)
+    liar.dispatch([Send(None, world.oracles.benign[0], planted.pack(0))])
+    until = world.clock.now + 0.1
+    world._wait_until(lambda: world.clock.now > until, "time stands still")
+    world._replace(liar)
+    assert world._forgetful[0].replica._lives.numbers()[liar.index] == planted.life
 
 
 def test_servers_that_learn_are_among_the_t_that_are_faulty() -> None:

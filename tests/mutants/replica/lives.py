@@ -257,3 +257,18 @@ def whoever_is_late_learns() -> None:
 def successors_learn_in_a_new_cluster() -> None:
     """A cluster in which two servers were replaced before it first started never gets a quorum."""
     replace(Beginning._succeeds_another, lambda self: self._store.note(HAS_PAST) != b"")
+
+
+@mutant(
+    "another's life is noted without a start",
+    LIVES,
+    "tests/simulation/test_disks.py::test_a_liar_leaves_no_start_behind_that_stops_its_successor",
+)
+def starts_are_noted_as_heard() -> None:
+    """One server never notes a start of a liar's successor."""
+
+    def with_the_start(real, self, server, life):
+        heard = self._heard[server]
+        real(self, server, heard if heard.number == life.number else life)
+
+    wrap(Lives.note, with_the_start, inside=Lives._settle)
