@@ -66,10 +66,10 @@ class Site:
     def stay(self) -> None:
         """Nothing befalls the server."""
 
-    def restart(self) -> None:
+    def restart(self, *options: str) -> None:
         """Kill the server and start it again."""
         self.server.kill()
-        self.server = self.start(self.server.client, *self._contents)
+        self.server = self.start(self.server.client, *self._contents, *options)
 
     def fail_over(self) -> None:
         """Kill the server while one of another name stands by."""

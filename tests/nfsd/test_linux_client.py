@@ -137,6 +137,18 @@ def test_a_file_that_another_client_removes_is_stale(client: Client, rival: Gues
     assert "Stale file handle" in client.run("echo 1 >/proc/sys/vm/drop_caches; echo >/run/go; cat /run/said")
 
 
+def test_a_mount_whose_export_has_gone_gets_errors_and_does_not_hang(client: Client, site: Site) -> None:
+    client.run("echo 1 >f")
+    site.restart("--export", "/ 192.0.2.1(rw)")
+    try:
+        assert "Permission denied" in client.run("! cat f")
+        with pytest.raises(AssertionError, match="Permission denied"):
+            client.guest.mount(client.relay.port, "/again")
+    finally:
+        site.restart()
+    assert client.afresh("cat f") == "1\n"
+
+
 def test_now_is_the_time_of_the_server(client: Client) -> None:
     before = int(time.time())
     for seen in client.run("touch -d 2001-01-01 f; touch f; stat -c '%X %Y %Z' f").split():
