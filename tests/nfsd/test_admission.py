@@ -5,6 +5,7 @@ import os
 import re
 import socket
 import struct
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from qunfs.nfsd import local_users
 from qunfs.nfsd.admission import Admission
 from qunfs.nfsd.connections import Bounds
 from qunfs.nfsd.exports import Exports, default_exports
+from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.server import listen
 from qunfs.protocol.model.operation import Credentials
 from tests.nfsd.caller import DENIED, ok
@@ -93,6 +95,20 @@ def test_the_owner_of_an_open_socket_is_known(kind, host, owner, is_open, uid):
         with sock:
             peer, refusal = JUDGE(sock, sender)
         assert (peer.uid, bool(refusal)) == (uid, uid is None)
+
+
+def test_a_listener_is_no_caller():
+    with listen("127.0.0.1", 0) as listener:
+        peer = Peer(ip_address("127.0.0.1"), listener.getsockname()[1])
+        assert local_users.user_at(peer, peer._replace(port=2049), socket.IPPROTO_TCP) is None
+
+
+@needs_root
+async def test_the_own_user_does_not_get_a_reply_that_was_for_root(site, nfs, top):
+    closed = await nfs.folder(top, mode=0o700)
+    async with listening(site.start(exports=DEFAULT).but(xid=7)) as connect:
+        links = [await connect(owner=owner) for owner in (0, OWN)]
+        assert [(await link.call("setattr", closed, {"mode": 0o500})).status for link in links] == ["OK", "PERM"]
 
 
 def test_a_port_that_has_changed_hands_proves_nothing():
