@@ -4,6 +4,7 @@ They depend on nothing but the key, so they survive restarts and renames and are
 """
 
 import contextlib
+import errno
 import hmac
 import os
 import secrets
@@ -16,7 +17,7 @@ from typing import Final
 from qunfs.cluster.keys import write_new
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
-from qunfs.paths import sync_directory
+from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 KEY_NAME: Final = "nfs.key"
@@ -59,9 +60,12 @@ def load_key(directory: Path) -> bytes:
     try:
         if not path.exists():
             _make_key(path)
-        key = bytes.fromhex(path.read_text(encoding="utf-8-sig"))
+        key = bytes.fromhex(read_small(path).decode("utf-8-sig"))
     except OSError as error:
-        raise LocalError(f"{path}: {error.strerror}; run the server as the owner of {directory}") from error
+        if error.errno != errno.EINVAL:
+            remedy = f"run the server as the owner of {directory}" if error.errno == errno.EACCES else "mend that first"
+            raise LocalError(f"{path}: {error.strerror}; {remedy}") from error
+        key = b""  # huge, or not a file
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES:

@@ -96,7 +96,7 @@ def test_the_key_is_made_once_and_can_be_copied_by_hand(tmp_path):
     assert (path.name, path.stat().st_mode & 0o077) == ("nfs.key", 0)
     path.write_text(f" {key.hex().upper()}\r\n", "utf-8-sig")
     assert load_key(tmp_path) == key
-    for spoilt in (b"", b"\xff", key.hex()[2:].encode()):
+    for spoilt in (b"", b"\xff", key.hex()[2:].encode(), key.hex().encode().ljust(2 << 20)):
         path.write_bytes(spoilt)
         with pytest.raises(LocalError, match="not a key"):
             load_key(tmp_path)

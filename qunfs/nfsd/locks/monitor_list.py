@@ -8,11 +8,12 @@ from typing import Final
 
 from qunfs.cluster.keys import replace
 from qunfs.nfsd.locks.table import Host, Quota
-from qunfs.paths import sync_directory
+from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 FILE_NAME: Final = "lock-clients.json"
 FORMAT: Final = 1
+_FILE_BYTES_MAX: Final = 32 << 20
 _STATES: Final = 1 << 31
 _NAME_ENCODING: Final = "latin-1"
 """Gives every byte a character."""
@@ -50,7 +51,7 @@ class MonitorList:
 def _read(path: Path) -> tuple[int, frozenset[Host]]:
     remedy = "remove it and restart the programs that hold locks on NFS clients"
     try:
-        found = json.loads(path.read_bytes())
+        found = json.loads(read_small(path, _FILE_BYTES_MAX))
         if found["format"] != FORMAT:
             raise LocalError(f"{path} has format {found['format']!r}, not {FORMAT}: use a newer qunfs, or {remedy}")
         hosts = [Host(ipaddress.ip_address(address), name.encode(_NAME_ENCODING)) for address, name in found["hosts"]]

@@ -124,7 +124,17 @@ def test_format_1_is_read_and_any_name_survives(tmp_path):
     assert (again.state, again.hosts) == (2000000005, {odd, Host(ip_address("::1"), b"ann")})
 
 
-@pytest.mark.parametrize("text", ["", "[]", "{}", '{"format": 2}', '{"format": 1, "state": 1, "hosts": [["a", 1]]}'])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "[]",
+        "{}",
+        '{"format": 2}',
+        '{"format": 1, "state": 1, "hosts": [["a", 1]]}',
+        pytest.param("[" * 9999, id="deep"),
+    ],
+)
 def test_a_list_that_is_not_understood_is_not_taken_for_empty(tmp_path, text):
     (tmp_path / FILE_NAME).write_text(text)
     with pytest.raises(LocalError, match=f"{FILE_NAME} .*remove it"):
