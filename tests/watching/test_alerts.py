@@ -16,6 +16,7 @@ OF_REPLICAS = {
     "qunfs_replica_ready": "1",
     "qunfs_replica_cluster_size": "6",
     "qunfs_replica_faults_tolerated": "1",
+    "qunfs_replica_unnoted": "0",
     "qunfs_replica_disk_full": "0",
     "qunfs_replica_damaged_objects": "0",
     "qunfs_replica_clock_seconds": "2+60",
@@ -33,6 +34,9 @@ FAULTS = [
     ("ReplicaDown TooManyFaults", "^up.*replicas", "0"),
     ("ReplicaLearning", "ready.*host0", "0"),
     ("ReplicaLearning TooManyFaults", "ready.*host[01]", "0"),
+    ("LinkBroken", 'replica_reaches.*peer="1"', "0"),
+    ("", 'replica_reaches.*peer="6"', "0"),  # which has no page
+    ("ReplicaUnnoted", "unnoted.*host0", "1"),
     ("DiskFull", "disk_full.*host0", "1"),
     ("DataDamaged", "damaged.*host0", "1"),
     ("ClockOff", "clock.*host0", "-40+60"),
@@ -41,7 +45,7 @@ FAULTS = [
     ("BlocksNearlyFull", "free.*host0", "9"),
     ("MountDown", "^up.*mounts", "0"),
     ("MountWaiting", "waiting", "1"),
-    ("ReplicaUnreached", 'reaches.*server="0"', "0"),
+    ("ReplicaUnreached", 'client_reaches.*server="0"', "0"),
     ("UpdatesRefused", "refused", "0 0 1"),
     ("ServerLies", 'evidence.*server="0"', "2"),
 ]
@@ -54,6 +58,8 @@ def healthy() -> dict[str, str]:
     for server in range(6):
         pages[f'job="qunfs-replicas",instance="host{server}",server="{server}"'] = OF_REPLICAS
         pages[f'{mount},server="{server}"'] = OF_MOUNTS_BY_SERVER
+    for peer in (1, 6):
+        pages[f'job="qunfs-replicas",instance="host0",server="0",peer="{peer}"'] = {"qunfs_replica_reaches": "1"}
     return {f'{name}{{filesystem="f",{labels}}}': page[name] for labels, page in pages.items() for name in page}
 
 

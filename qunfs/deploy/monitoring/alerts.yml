@@ -26,8 +26,27 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Replica {{ $labels.server }} is still learning its data from the others.
-          description: Watch it with qunfs rebuild. Stop no other server meanwhile.
+          summary: Replica {{ $labels.server }} is still starting, or learning its data from the others.
+          description: Run qunfs status, which says how far it is. Stop no other server meanwhile.
+
+      - alert: QunfsLinkBroken
+        # That nobody reaches a replica which is down is no news.
+        expr: >-
+          qunfs_replica_reaches == 0
+          and on (filesystem, peer) label_replace(qunfs_replica_ready, "peer", "$1", "server", "(.*)")
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.server }} cannot reach replica {{ $labels.peer }}.
+          description: Run qunfs status, which says why. Stop no server meanwhile.
+
+      - alert: QunfsReplicaUnnoted
+        expr: qunfs_replica_unnoted == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Too few servers have noted how recent the data of replica {{ $labels.server }} is.
+          description: Run qunfs status, which says whom it cannot reach. Do not restore its disk meanwhile.
 
       - alert: QunfsDiskFull
         expr: qunfs_replica_disk_full == 1
