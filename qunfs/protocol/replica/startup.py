@@ -39,7 +39,7 @@ HAS_PAST: Final = b"has past"
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
-"""Starts that the data knows of: few, as the next one waits until more have noted the last than can lie."""
+"""Starts that the data knows of: few, as the next one waits until a repairable set has noted the last."""
 _AHEAD_MAX: Final = 1 << 5
 """How many more starts than the data knows of others may claim: liars must not use up the numbers."""
 _DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
@@ -319,7 +319,7 @@ class Beginning:
             return
         self._is_ahead = self._is_ahead or has_accepted
         self._is_overdue = self.is_unnoted
-        if self._is_ahead and self._quorums.exceeds_malevolent(self._noted()):
+        if self._is_ahead and self._quorums.contains_repairable(self._noted()):
             self._is_ahead = False
             self._start_in(self._life.number)
             self._have_noted()

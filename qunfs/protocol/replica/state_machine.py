@@ -81,7 +81,7 @@ from qunfs.protocol.replica.guarded_store import GuardedStore
 from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
 from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
-from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
+from qunfs.protocol.replica.object_sync import GIVE_UP_S, OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
@@ -150,7 +150,8 @@ class Replica:
         self._reader = Reader(store, registry, authenticator, RepairRate(limits.unused_ids_per_second), self.patience)
         self._sync = Synchroniser(server, quorums, store, limits)
         self._parking: Parking[Origin] = Parking(limits)
-        self._vouched: OrderedDict[LogicalTimestamp, Candidate] = OrderedDict()
+        self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, float]] = OrderedDict()
+        """Records whose contents are being fetched, and when they were vouched for."""
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
         """By the bytes of a candidate."""
         self._repair_rate = RepairRate()
@@ -531,7 +532,7 @@ class Replica:
                 return put_off
         if not may_adopt(record, own):
             return self._fail(record)
-        if not self._is_vouched(record):
+        if not self._is_vouched(record, now):
             if self.room >= Room.LOW and ZERO_HISTORY in own and not self._rationing.allows_new(origin.principal, now):
                 return UpdateReply(Status.BUSY)
             if not self._adoption_rate.allows(origin.principal, ANY_OBJECT, now):
@@ -555,15 +556,16 @@ class Replica:
             return throttled
         if self.room is Room.NONE:
             return UpdateReply(Status.BUSY)
-        if record.lt not in self._vouched and self._adoption_rate.is_spent(origin.principal, ANY_OBJECT, now):
+        if self._adoption_rate.is_spent(origin.principal, ANY_OBJECT, now) and not self._is_vouched(record, now):
             if self._adoption_rate.is_owed(origin.principal, ANY_OBJECT, now):
                 self.patience.try_with(origin.principal, IMPATIENT_COST, now)
             return UpdateReply(Status.BUSY)
         return None
 
-    def _is_vouched(self, record: Candidate) -> bool:
+    def _is_vouched(self, record: Candidate, now: float) -> bool:
+        """Vouching holds for one fetch only: later the record may have been given up."""
         known = self._vouched.get(record.lt)
-        return known is not None and known == record
+        return known is not None and known[0] == record and now < known[1] + GIVE_UP_S
 
     def _lacking_contents(self, record: Candidate) -> list[int]:
         """The objects of which the record's version has yet to be fetched."""
@@ -601,7 +603,7 @@ class Replica:
             if not finished.success and job.is_made_up:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _MADE_UP_COST, now)
             elif finished.success:
-                self._vouched[job.target] = job.record
+                self._vouched[job.target] = (job.record, now)
                 if len(self._vouched) > self.limits.waiting_requests_max:
                     self._vouched.popitem(last=False)
         sends: list[Send] = []

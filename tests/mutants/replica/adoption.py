@@ -43,8 +43,8 @@ def parked_requests_are_not_judged_again() -> None:
 def adoption_on_the_client_s_word() -> None:
     """A client's record is adopted with whatever contents can be had."""
 
-    def take_for_vouched(self, record):
-        self._vouched[record.lt] = record
+    def take_for_vouched(self, record, now):
+        self._vouched[record.lt] = (record, now)
         return True
 
     replace(Replica._is_vouched, take_for_vouched)
@@ -54,6 +54,12 @@ def adoption_on_the_client_s_word() -> None:
 def two_vouchers_revive_a_record() -> None:
     """A liar and one correct server bring back an update that a quorum has shown nothing of."""
     replace(Synchroniser._is_enough, lambda self, job, servers: self._quorums.exceeds_malevolent(servers))
+
+
+@mutant("vouching holds for one fetch", ADOPTION, "tests/adversaries/test_old_vouchers.py")
+def vouching_lasts() -> None:
+    """An adoption that failed revives its record a day later."""
+    wrap(Replica._is_vouched, lambda real, self, record, now: real(self, record, 0.0))
 
 
 @mutant("an answer is its own client's", ADOPTION, "tests/adversaries/test_disclosure.py")

@@ -211,14 +211,14 @@ def unnoted_servers_stop() -> None:
     wrap(Beginning.mark_time, stop)
 
 
-@mutant("b+1 note a start before the next", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
+@mutant("a repairable set notes a start", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
 def starts_wait_for_a_quorum() -> None:
     """Every copy passes that is made while a link is broken and a server down."""
     wrap(Beginning._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Beginning.mark_time)
 
 
 @mutant(
-    "b+1 note a start before the next",
+    "a repairable set notes a start",
     LIVES,
     f"{STARTS}::test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next",
 )
@@ -272,3 +272,13 @@ def starts_are_noted_as_heard() -> None:
         real(self, server, heard if heard.number == life.number else life)
 
     wrap(Lives.note, with_the_start, inside=Lives._settle)
+
+
+@mutant("a repairable set notes a start", LIVES, "tests/adversaries/test_starts_outnumbered.py")
+def starts_wait_for_two() -> None:
+    """A copy passes, and then those that know of far later starts note none of its own."""
+
+    def as_if_all(real, self):
+        return mask_of(self._others) if self._quorums.exceeds_malevolent(real(self)) else 0
+
+    wrap(Beginning._noted, as_if_all, inside=Beginning.mark_time)
