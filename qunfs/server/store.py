@@ -20,6 +20,7 @@ from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.versions import Genesis, VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
+from qunfs.system_errors import process_remedy
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
@@ -172,7 +173,9 @@ def _boot(path: Path) -> str:
     """What tells one boot of this machine from the next; empty where the system does not say."""
     try:
         return path.read_text().strip()
-    except OSError:
+    except OSError as error:
+        if process_remedy(error):
+            raise
         return ""
 
 
@@ -182,7 +185,9 @@ def _refuse_loss(directory: Path, boot: str) -> None:
         durability, _, marked_boot = mark.read_text().strip().partition(" ")
     except FileNotFoundError:
         return
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        if process_remedy(error):  # which says nothing about the mark
+            raise
         durability, marked_boot = "", ""
     if durability == "sync" or (durability == "async" and boot and marked_boot == boot):
         return

@@ -1,5 +1,6 @@
 """Who may open a data directory, and when what lies in it is not to be trusted."""
 
+import errno
 import os
 import shutil
 import subprocess
@@ -218,3 +219,20 @@ def test_data_that_was_set_aside_is_a_past(tmp_path: Path) -> None:
     assert not _has_past(tmp_path / "data", b"")
     set_aside(tmp_path / "data")
     assert _has_past(tmp_path / "data", b"")
+
+
+@pytest.mark.parametrize("unreadable", ["unclean", "boot_id"])
+def test_a_lack_of_descriptors_is_no_lost_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unreadable: str
+) -> None:
+    open_store(tmp_path, {}, "async").close(clean=False)
+    read_text = Path.read_text
+
+    def without_descriptor(path: Path) -> str:
+        if path.name == unreadable:
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+        return read_text(path)
+
+    monkeypatch.setattr(Path, "read_text", without_descriptor)
+    with pytest.raises(OSError, match="Too many open files"):
+        open_store(tmp_path, {}, "async")
