@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.cli.members import await_clients, directory_and, require_others, take_over, tell_others
+from qunfs.cli.members import await_clients, directory_and, require_newest, require_others, take_over, tell_others
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
@@ -49,14 +49,10 @@ def rotate(first: First, second: Second = None, force: Force = False) -> None:
 
     Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
     """
-    from qunfs import cluster
     from qunfs.cluster import changing
 
     directory, server = _server(first, second)
-    loaded = cluster.load(directory)
-    loaded.server_directory(server)
-    if not force:
-        require_others(loaded, server)
+    _require_that_it_can_go(directory, server, force)
     loaded = changing.rotate_server(directory, server)
     say(f"server {server} has other keys: {loaded.directory / 'cluster.toml'} is version {loaded.version}")
     running = _spread(loaded, server)
@@ -95,10 +91,9 @@ def replace(
 
     directory, server = _server(first, second)
     where = None if address is None else parse_address("--address", address)
-    loaded = cluster.load(directory)
-    loaded.server_directory(server)
+    _require_that_it_can_go(directory, server, force)
     if not force:
-        require_others(loaded, server)
+        _require_that_it_can_learn(cluster.load(directory), server)
     loaded = changing.rotate_server(directory, server, where, anew=True)
     units.stop(loaded, [server])
     aside = changing.set_data_aside(loaded, server)
@@ -117,6 +112,37 @@ def _server(first: str, second: str | None) -> tuple["Path", int]:
     if not number.isdecimal():
         raise LocalError(f"{number!r} is no server's number; qunfs status shows them")
     return directory, int(number)
+
+
+def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None:
+    """Raises LocalError when operations would wait meanwhile; with ``force`` only when the change would be a fork."""
+    from qunfs import cluster
+
+    loaded = cluster.load(directory)
+    loaded.server_directory(server)
+    if force:
+        require_newest(directory)
+    else:
+        require_others(loaded, server)
+
+
+def _require_that_it_can_learn(loaded: "Cluster", server: int) -> None:
+    """Raises LocalError when too few others have data, as far as that is known here, also while they are stopped."""
+    from qunfs.cli.asking import ask
+    from qunfs.cli.learners import has_data, servers
+    from qunfs.protocol.model.quorum import mask_of
+
+    answers = ask(loaded, None)
+    known = [one for one in range(loaded.n) if answers[one] is not None or has_data(loaded, one)]
+    empty = [one for one in range(loaded.n) if one != server and one not in known and loaded.is_here(one)]
+    others = (1 << loaded.n) - 1 & ~mask_of([server, *empty])
+    if not known or loaded.quorums.contains_quorum(others):  # without any data there is nothing to learn
+        return
+    where = shlex.quote(str(loaded.directory))
+    why = "the cluster has no server to spare (t = 0); move its data instead, or load a dump into a new cluster"
+    if empty:
+        why = f"{servers(empty)} must learn first; run: qunfs up {where} && qunfs rebuild {where} --server {empty[0]}"
+    raise LocalError(f"a new server {server} could not learn what the old one has: {why}")
 
 
 def _spread(loaded: "Cluster", server: int) -> list[int]:

@@ -1,0 +1,43 @@
+"""More replacements in a stopped cluster than it has servers to spare (docs/protocol.md, "Successors")."""
+
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cli.server import replace
+from qunfs.protocol.model.errors import LocalError
+from tests.cli.test_end_to_end import done
+
+
+def _stopped(directory: Path, b: int) -> str:
+    """A cluster of this machine whose servers all have data."""
+    done("init", directory, "-b", str(b))
+    loaded = cluster.load(directory)
+    for server in range(loaded.n):
+        loaded.data_directory(server).mkdir()
+        (loaded.data_directory(server) / "data.mdb").touch()
+    return str(directory)
+
+
+def test_a_second_server_is_not_replaced_before_the_first_has_learnt(tmp_path: Path) -> None:
+    """Neither could learn, and their old data would be set aside again if it were put back."""
+    directory = _stopped(tmp_path / "c", 1)
+    replace(directory, "0")
+    with pytest.raises(LocalError, match="server 0 must learn first"):
+        replace(directory, "1")
+    assert cluster.load(directory).version == 2
+
+
+def test_the_only_server_is_not_replaced(tmp_path: Path) -> None:
+    """It has nobody to learn from, and would serve an empty file system."""
+    directory = _stopped(tmp_path / "c", 0)
+    with pytest.raises(LocalError, match="no server to spare"):
+        replace(directory, "0")
+
+
+def test_any_number_are_replaced_before_the_first_start(tmp_path: Path) -> None:
+    done("init", tmp_path / "c")
+    for server in "01":
+        replace(str(tmp_path / "c"), server)
+    assert cluster.load(tmp_path / "c").version == 3
