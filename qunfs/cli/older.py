@@ -70,7 +70,7 @@ def older(loaded: "Cluster", answers: Answers, records: "Sequence[MountRecord]")
     for server, answer in enumerate(answers):
         version = version_of(answer)
         if server in forks:
-            text = f"replica {server} goes by another version {version} than this machine's: a fork"
+            text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
             found.append(Older(f"replica {server}", version, text))
         elif version is not None and version < latest:
             found.append(Older(f"replica {server}", version, f"replica {server} goes by version {version}"))
