@@ -26,8 +26,9 @@ from qunfs.cluster import Client, Cluster
 from qunfs.driver.client import open_client
 from qunfs.exception_groups import main_error
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
+from qunfs.system_errors import is_expected
 
 
 class Health(IntEnum):
@@ -63,7 +64,7 @@ def check(directory: Path, client: str | None, seconds: float, as_json: bool) ->
 
 
 def _why_unknown(error: BaseException) -> str:
-    if not isinstance(error, QunfsError | OSError):
+    if not is_expected(error):
         traceback.print_exception(error)
     return in_words(error)
 

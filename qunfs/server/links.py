@@ -64,7 +64,7 @@ class Links:
         for server, why in self.unreached().items():
             if not self._links[server].is_logged:
                 self._links[server].is_logged = True
-                log.info("cannot reach server %d: %s", server, why)
+                log.info("cannot reach server %d: %s", server, why.removeprefix(f"server {server} at "))
 
     def unreached(self) -> dict[int, str]:
         """The servers that are out of reach, and why."""

@@ -34,6 +34,7 @@ from qunfs.server.lmdb_rows import Durability
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
 from qunfs.server.turns import Turns
+from qunfs.system_errors import explained
 
 log = logging.getLogger("qunfs.server")
 
@@ -545,7 +546,7 @@ def _run_once(
     except DataLost:
         raise
     except StorageError as error:
-        log.error("server %d stops: %s", server, error)
+        log.error("server %d stops: %s", server, explained(error) or error)
         return 1
     finally:
         closing.close()

@@ -110,6 +110,7 @@ def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: Bench) -> None:
     assert client.dial_failures[0][1].endswith(CUT)
 
 
+@pytest.mark.pure
 def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     look_up, answers = reactor._look_up, threading.Event()
 

@@ -168,6 +168,7 @@ def serve_until(services: list[Service], condition: Callable[[], object]) -> Non
             service._turns.poll(service._reactor, 0.01)
 
 
+@pytest.mark.pure
 def test_packets_that_vanish_on_an_idle_link_show(
     six: Cluster, pair: list[Service], answers: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +197,7 @@ def test_packets_that_vanish_on_an_idle_link_show(
     assert metric() == 1
 
 
+@pytest.mark.pure
 def test_the_log_tells_once_when_a_server_goes_unnoted_and_once_when_that_ends(
     pair: list[Service], caplog: pytest.LogCaptureFixture
 ) -> None:
