@@ -67,6 +67,13 @@ async def test_what_one_replica_does_not_list_is_there(bench: Bench, tree: dict[
     assert found == sorted({ROOT, *tree.values()})
 
 
+async def test_what_two_replicas_do_not_list_is_there(bench: Bench, tree: dict[str, int]) -> None:
+    """One lies, and no quorum needed the other."""
+    bench.replicas.told |= dict.fromkeys((LIAR, 4), lambda _, reply: answered())
+    _, found = await taken(bench)
+    assert found == sorted({ROOT, *tree.values()})
+
+
 async def test_objects_on_which_no_quorum_agrees_are_told_of(bench: Bench, tree: dict[str, int]) -> None:
     def newer(_: Roll, reply: RollReply) -> RollReply:
         listed = [one._replace(lt=NEWER) if one.obj == tree["g"] else one for one in reply.listed]

@@ -38,6 +38,12 @@ def gc_settles_nothing() -> None:
 @mutant("b+1 lists show a file", WHERE, f"{FAULTS}::test_a_lying_and_an_empty_replica_hide_no_file", quick=False)
 def gc_wants_a_quorum_of_lists() -> None:
     """A liar hides files."""
+    replace(Census._is_unused, lambda self, listings, _: len(listings) < self._quorums.q)
+
+
+@mutant("b+1 lists show a file", WHERE, "tests/fsck/test_census.py::test_what_two_replicas_do_not_list_is_there")
+def checks_want_a_quorum_of_lists() -> None:
+    """A liar hides files from scrub, fsck and dump."""
     replace(Census._may_be_there, lambda self, listings: len(listings) >= self._quorums.q)
 
 
