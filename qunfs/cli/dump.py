@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
+from qunfs.cli.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, counted, say
 from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
@@ -70,6 +71,8 @@ def dump(
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         progress.clear()
         raise typer.Exit(not_done(error, EXIT_FAILED)) from error
+    for line in litter_lines(loaded, written.litter):
+        say(line)
     _tell(written)
     if written.left_out or written.mended:
         raise typer.Exit(EXIT_UNSOUND)

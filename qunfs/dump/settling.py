@@ -40,6 +40,11 @@ class Settling:
         self._core, self._copy, self._reader, self._on_progress = core, copy, reader, on_progress
         self._census = Census(replicas, quorums, on_progress)
 
+    @property
+    def litter(self) -> dict[int, int]:
+        """By a client's number, how many objects it has littered at least."""
+        return self._census.litter.by_client()
+
     async def run(self) -> None:
         """Raises LocalError when it does not come to that."""
         await self._census.take(self._copy.note_listed)

@@ -39,11 +39,14 @@ class Dump:
             reader = Reader(self.core, copy, n, self.on_progress)
             await reader.from_root()
             moment = await self._stands_still(reader)
+            settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
             if not moment:
-                await Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress).run()
+                await settling.run()
             made = datetime.now(UTC).isoformat(timespec="seconds")
             header = Header(uuid4().bytes, made, self.key_fingerprint if copy.has_roots() else None)
-            return await Writer(copy, file, self.on_progress, moment).write(header)
+            written = await Writer(copy, file, self.on_progress, moment).write(header)
+            written.litter = settling.litter
+            return written
 
     async def _stands_still(self, reader: Reader) -> bool:
         until = trio.current_time() + self.still_s

@@ -5,7 +5,7 @@ names that are written.  A sound namespace has nothing to set right.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, BinaryIO, Final
 
@@ -53,6 +53,8 @@ class Written:
     names: int = 0
     left_out: int = 0
     mended: int = 0
+    litter: dict[int, int] = field(default_factory=dict)
+    """By a client's number, how many objects it has littered at least; looked for only without a ``moment``."""
 
 
 class Writer:

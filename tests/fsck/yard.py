@@ -9,9 +9,6 @@ from types import SimpleNamespace
 import trio
 
 from qunfs.cli import rebuild
-from qunfs.dump.copy import Copy
-from qunfs.dump.reading import Reader
-from qunfs.dump.settling import Settling
 from qunfs.dump.taking import Dump
 from qunfs.dump.writing import Written
 from qunfs.fsck.check import Check
@@ -172,12 +169,13 @@ class Yard:
         return roots, survey.litter
 
     async def dump(self) -> Written:
-        """Also the part that a namespace needs which never stands still."""
-        with Copy(self.quorums.n) as copy:
-            reader = Reader(self, copy, self.quorums.n, _quiet)
-            await reader.from_root()
-            await Settling(self, self, self.quorums, copy, reader, _quiet).run()
-        return await Dump(self, self, self.quorums, _quiet).write(io.BytesIO())
+        """Of a namespace that does not stand still: only then are the lists needed."""
+
+        class Restless(Dump):
+            async def _stands_still(self, _reader) -> bool:
+                return False
+
+        return await Restless(self, self, self.quorums, _quiet).write(io.BytesIO())
 
     async def rebuild(self, server: int) -> dict[int, int]:
         """A server loses its disk and learns all anew; the litter."""
