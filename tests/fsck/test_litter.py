@@ -65,6 +65,15 @@ async def test_an_object_of_a_wrong_type_is_settled_all_the_same() -> None:
     assert is_at_rest(yard.quorums, yard.histories(FILE))
 
 
+async def test_litter_is_settled_on_full_disks(autojump_clock) -> None:
+    """A replica keeps its list and histories to itself but takes part in updates, so a view may show nothing."""
+    yard = Yard()
+    yard.send(yard.on_unused([FILE]), [0])
+    yard.fill_disks()
+    yard.lies[1] = lambda _: None
+    assert (await yard.survey(settle=True))[0] == {}
+
+
 async def test_updates_that_few_replicas_have_of_a_file_in_use_are_litter() -> None:
     yard = Yard()
     obj = await yard.create(b"file")

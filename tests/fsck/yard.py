@@ -23,6 +23,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import Authenticator, column
 from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery, pack_update, pack_update_body
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Operation
@@ -76,6 +77,10 @@ class Yard:
         replica = Replica(server, self.quorums, signer, REGISTRY, store, rights)
         replica.begin()
         self._servers[server] = replica, signer
+
+    def fill_disks(self) -> None:
+        for replica, _ in self._servers.values():
+            replica.room = Room.LOW
 
     @property
     def wall_ns(self) -> int:

@@ -13,6 +13,8 @@ from qunfs.protocol.store.interface import StoreView
 _NEW_PER_SECOND: Final = 10.0
 """New objects that are still accepted from one client.  An object that is being removed may be new to this replica, and
 a client must be able to void what it had begun."""
+_ON_UNUSED_IDS: Final = (VOID, RECALL, "fsck.refresh")
+"""A mark may name a made-up lease, and a collection, which makes room, settles ids that few replicas know."""
 
 
 class DiskRationing:
@@ -27,7 +29,7 @@ class DiskRationing:
         operation = request.operation
         if operation is not None and registry.grows(operation):
             return False
-        may_be_new = operation is None or operation.method in (VOID, RECALL)  # a mark may name a made-up lease
+        may_be_new = operation is None or operation.method in _ON_UNUSED_IDS
         if not may_be_new and not all(self._exists(store, view) for view in request.views):
             return False
         is_new = any(_is_new_here(store, view.obj) for view in request.views)  # even a barrier leaves a record

@@ -9,6 +9,7 @@ from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.replica import full_disk
 from qunfs.upkeep.survey import Survey
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
@@ -175,3 +176,9 @@ def wrong_types_are_faults() -> None:
         return False
 
     replace(walk._is_mistyped, never)
+
+
+@mutant("full disks settle unused ids", REST, f"{LITTER}litter_is_settled_on_full_disks")
+def full_disks_settle_nothing_unused() -> None:
+    """One object keeps gc from making room."""
+    full_disk._ON_UNUSED_IDS = full_disk._ON_UNUSED_IDS[:2]
