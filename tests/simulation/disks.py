@@ -53,6 +53,14 @@ class Forgetful(BenignServer):
         self._copies = [(UNKNOWN, MemoryRows())]
         super().__init__(world, index, keys)
 
+    def _boot(self) -> None:
+        super()._boot()
+        self._written = self.replica._lives.all()
+
+    def remembers(self, server: int) -> tuple[int, int]:
+        """What it would know of a server after a crash: a life is written at once, a later start with the next mark."""
+        return max(self._written[server], (self.replica._lives.numbers()[server], 0))
+
     def is_whole(self) -> bool:
         return self.up and self.replica._beginning is None
 
@@ -81,6 +89,7 @@ class Forgetful(BenignServer):
     def mark_time(self) -> None:
         """What a server does every few seconds while it runs."""
         if self.is_whole():
+            self._written = self.replica._lives.all()
             self._conclude(self.replica.mark_time(self.world.clock.now))
 
     def copy_disk(self) -> None:
@@ -170,8 +179,8 @@ class DisksWorld(World):
     # ---- lives
 
     def life_known_of(self, server: int) -> tuple[int, int]:
-        """The latest life of a server that so many others have noted that any quorum has more of them than can lie."""
-        known = sorted([s.replica._lives.all()[server] for s in self._forgetful], reverse=True)
+        """The latest life of a server that so many others remember that any quorum has more of them than can lie."""
+        known = sorted([s.remembers(server) for s in self._forgetful], reverse=True)
         enough = self.quorums.n - self.quorums.q + self.quorums.b + self.quorums.t + 1  # the server itself has as well
         return known[enough - 1] if len(known) >= enough else UNKNOWN
 

@@ -21,6 +21,7 @@ def test_lost_disks_cost_nothing() -> None:
     plans = [Plan(seed, mode=mode, workload="disks") for seed in range(1000, 1014) for mode in MODES]
     plans += [Plan(seed, 2, 3, mode, workload="disks") for seed in range(1000, 1003) for mode in MODES]
     plans += [Plan(seed, malevolent=1, workload="disks") for seed in (2013, 2023)]
+    plans += [Plan(3026, mode="liveness", workload="disks")]
     tally = Tally()
     with Workers(len(os.sched_getaffinity(0))) as workers:
         for outcome in workers.run(plans):
