@@ -198,6 +198,28 @@ def test_force_does_not_turn_replicated_contents_off(machine: Callable[[str], Pa
         changing.overrule(here)
 
 
+def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
+    machine: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here = machine("here")
+    running = changing.add_client(here, "new")
+    edit(here, "mode = 0o755", "mode = 0o777")
+    monkeypatch.setattr(members, "take_over", lambda _: [successor(running).version])
+    with pytest.raises(LocalError, match="genesis cannot change; restore the file"):
+        command("reload", here)
+    (here / "cluster.toml").write_text(text_of(running))
+    command("reload", here)
+
+
+def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[str], Path]) -> None:
+    here = machine("here")
+    good = changing.add_client(here, "new")
+    taken.take(edit(here, "mode = 0o755", "mode = 0o777"))
+    (here / "cluster.toml").write_text(text_of(good))
+    command("reload", here, "--force")
+    assert successor(good).version == 4
+
+
 def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path, Path]) -> None:
     ours, theirs = map(load, forked)
     answers = [{"file_version": 2, "file_hash": link_of(theirs)[1]}]

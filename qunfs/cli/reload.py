@@ -39,13 +39,15 @@ def reload(
     loaded = cluster.load(directory)
     before = list(taken.others(loaded).values())
     is_overruled = force and not _is_in_line(loaded)
-    loaded = changing.overrule(directory) if is_overruled else taken.take(loaded)
+    loaded = changing.overrule(directory) if is_overruled else taken.checked(loaded)
     for version, differs in dict.fromkeys((old.version, history.differences(old, loaded)) for old in before):
         if differs:
             say(f"against version {version}, this file {differs}")
     if is_overruled:
         say(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version} now: bring it to all other machines")
-    if not take_over(loaded) and not is_overruled:
+    running = take_over(loaded)
+    taken.remember(loaded)  # only now: a file that replicas refuse must not bar the way back
+    if not running and not is_overruled:
         raise LocalError(f"{loaded.directory}: no replica runs on this machine; those that start read the file anyway")
 
 

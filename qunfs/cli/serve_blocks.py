@@ -21,7 +21,7 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     log_to_standard_error()
     line = socket.socket(fileno=0) if asked else None
     try:
-        loaded = taken.take(cluster.load(directory), int(server))
+        loaded = taken.checked(cluster.load(directory))
         return process.run(loaded, int(server), durability == "sync", line=line)
     except Exception as error:
         if not is_expected(error):

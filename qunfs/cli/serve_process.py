@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from qunfs.block_server.supervisor import Supervisor
     from qunfs.cluster import Cluster
     from qunfs.metrics.replica import ReplicaMetrics
+    from qunfs.server.service import Service
 
 _LOOK_S: Final = 0.1
 _BLOCKS_AWAITED_S: Final = 30.0
@@ -108,7 +109,7 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import service
 
         throttle = log_to_standard_error()
-        loaded = taken.take(loaded, request.server)
+        loaded = taken.checked(loaded)
         whereabouts.hold(loaded.run_directory)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
@@ -116,6 +117,11 @@ def be_replica(request: ServeRequest) -> int:
             threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
         metrics = _metrics(loaded, request)
         blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
+
+        def on_service(started: "Service") -> None:
+            taken.remember(started.cluster, request.server)  # only now: its data and keys fit the file
+            if metrics:
+                metrics.follow(started)
 
         def on_reload(new: "Cluster") -> None:
             taken.remember(new, request.server)
@@ -129,7 +135,7 @@ def be_replica(request: ServeRequest) -> int:
                 durability=request.durability,
                 accept_loss=request.accept_loss,
                 on_reload=on_reload,
-                on_service=metrics.follow if metrics else None,
+                on_service=on_service,
             )
         finally:
             blocks.stop()

@@ -34,7 +34,7 @@ from qunfs.cluster.model import (
     read_key,
 )
 from qunfs.cluster.saved_text import decoded
-from qunfs.cluster.successor import require_same_ground
+from qunfs.cluster.successor import require_same_key
 from qunfs.net.tls import Peer
 from qunfs.paths import give_to_owner, sync_directory
 from qunfs.protocol.model.errors import LocalError
@@ -135,11 +135,12 @@ def rotate_server(
 def overrule(directory: Path | str) -> Cluster:
     """The cluster by the file, as a version that also follows all that this machine has taken, fork or not.
 
-    The newest of those is kept as ``cluster.toml.overruled``.
+    The newest of those is kept as ``cluster.toml.overruled``.  It may have other quorums or another genesis, by an
+    edit that is now to be undone.
     """
     with _locked(directory) as cluster:
         for old in list(taken.others(cluster).values())[:1]:
-            require_same_ground(cluster, old)
+            require_same_key(cluster, old)
             path = cluster.directory / FILE_NAME
             keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)
         return _commit(cluster)

@@ -14,19 +14,20 @@ def successor(cluster: Cluster) -> Cluster:
     them runs.
     """
     new = taken.checked(load(cluster.directory))
-    require_same_ground(new, cluster)
+    path = new.directory / FILE_NAME
+    if new.identity != cluster.identity:
+        raise LocalError(f"{path}: is that of another cluster; restore the file")
+    if (new.quorums, new.genesis) != (cluster.quorums, cluster.genesis):
+        raise LocalError(f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file")
+    require_same_key(new, cluster)
     taken.require_follows(new, cluster)
     taken.remember(new)
     return new
 
 
-def require_same_ground(new: Cluster, old: Cluster) -> None:
-    """Raises LocalError when a file changes what no version may."""
+def require_same_key(new: Cluster, old: Cluster) -> None:
+    """Raises LocalError when replicated contents could not be read by the new file."""
     path = new.directory / FILE_NAME
-    if new.identity != old.identity:
-        raise LocalError(f"{path}: is that of another cluster; restore the file")
-    if (new.quorums, new.genesis) != (old.quorums, old.genesis):
-        raise LocalError(f"{path}: the number of servers, b, t, levels and genesis cannot change; restore the file")
     if old.replicates_contents and new.key_fingerprint != old.key_fingerprint:
         raise LocalError(f"{path}: replicated contents cannot be turned off or get another key; restore the file")
 

@@ -320,3 +320,18 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
         done("down", ours)
     blocks = [sys.executable, "-m", "qunfs.cli.serve_blocks", ours, "0", "async", str(os.getpid())]
     assert b"it lets in client lost" in subprocess.run(blocks, capture_output=True, timeout=60).stderr
+
+
+def test_a_server_starts_again_when_a_file_that_does_not_fit_its_data_is_restored(tmp_path: Path) -> None:
+    ours = create(tmp_path / "ours", b=0, clients=1, contents="replicated").directory
+    path = ours / "cluster.toml"
+    good = path.read_text()
+    try:
+        done("up", ours, "--durability", "async")
+        done("down", ours)
+        path.write_text("version = 2\n" + good.replace("mode = 0o755", "mode = 0o777"))
+        assert qunfs("serve", ours, "--server", "0").returncode == 1
+        path.write_text(good)
+        done("up", ours, "--durability", "async")
+    finally:
+        done("down", ours)
