@@ -220,6 +220,32 @@ def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[st
     assert successor(good).version == 4
 
 
+def test_no_client_gets_the_index_of_one_that_is_gone(machine: Callable[[str], Path]) -> None:
+    admin, other = machine("admin"), machine("other")
+    changing.remove_client(admin, "lost")
+    changing.rotate_client(admin, "ann")
+    bring(admin, other)
+    added = changing.add_client(other, "new")
+    assert (added.client("new").index, "retired_index" in text_of(added)) == (3, False)
+    bring(admin, other)
+    changing.overrule(other)
+    assert changing.add_client(bring(other, admin).directory, "next").client("next").index == 4
+
+
+def test_no_client_is_added_past_the_last_index(machine: Callable[[str], Path]) -> None:
+    here = machine("here")
+    before = edit(here, "format = 1", f"format = 1\nretired_index = {2**32 - 1}")
+    with pytest.raises(LocalError, match="no index follows"):
+        changing.add_client(here, "new")
+    assert load(here) == before
+
+
+def test_a_stored_file_names_a_retired_index(tmp_path: Path) -> None:
+    shutil.copy(HERE / "cluster-with-retired-index.toml", tmp_path / "cluster.toml")
+    stored = taken.take(load(tmp_path))
+    assert (stored.highest_index, [client.index for client in stored.clients]) == (2, [1])
+
+
 def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path, Path]) -> None:
     ours, theirs = map(load, forked)
     answers = [{"file_version": 2, "file_hash": link_of(theirs)[1]}]

@@ -17,7 +17,7 @@ from typing import Any
 
 from qunfs.cluster import keys, taken
 from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
-from qunfs.cluster.file import VERSION_MAX, load, read, text_of
+from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
 from qunfs.cluster.making import check_address, check_name, common_name
@@ -75,7 +75,9 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
             )
         if len(cluster.clients) == CLIENTS_MAX:
             raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")
-        index = max(client.index for client in cluster.clients) + 1
+        index = max(one.highest_index for one in (cluster, *taken.others(cluster).values())) + 1
+        if index > INDEX_MAX:
+            raise LocalError(f"no index follows {INDEX_MAX}: lower that index, or retired_index, in {FILE_NAME}")
         with _new_keys(cluster, cluster.directory / "clients" / name) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("client", index)))
             if cluster.replicates_contents:

@@ -37,6 +37,7 @@ FORMAT_REPLICATED: Final = 2
 """With replicated contents, so that programs which know nothing of them refuse the file."""
 CONTENTS: Final = ("local", "replicated")
 BYTES_MAX: Final = 2**63 - 1
+INDEX_MAX: Final = 2**32 - 1
 VERSION_MAX: Final = 2**53
 """Of the content, which grows with each change; no program that reads JSON rounds this."""
 FILE_BYTES_MAX: Final = 16 << 20
@@ -126,6 +127,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         key_fingerprint=top.hexadecimal("key_fingerprint", 16) if replicated else None,
         reserve_bytes=top.integer("reserve_bytes", 0, BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
         history=top.links("history") if top.has("history") else (),
+        retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
     )
     try:
         _ = cluster.peers
@@ -153,7 +155,7 @@ def _tables_below(top: Table) -> list[Table]:
 def _refuse_misplaced(top: Table) -> None:
     """A line of the top that TOML takes for part of a table would have no effect."""
     for table in _tables_below(top):
-        for name in ("local_sockets", "version", "contents", "reserve_bytes", "history"):
+        for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
 
@@ -182,7 +184,7 @@ def _load_clients(top: Table) -> tuple[Client, ...]:
     clients: list[Client] = []
     for table in top.tables("client", CLIENTS_MAX):
         client = Client(
-            index=table.integer("index", 1, 2**32 - 1),
+            index=table.integer("index", 1, INDEX_MAX),
             name=table.text("name", NAME, NAME_RULE),
             certificate_der=table.certificate("certificate"),
             rights=cast(Rights, table.choice("rights", ("rw", "ro"))),
@@ -207,6 +209,7 @@ def text_of(cluster: Cluster) -> str:
         *_quorum_lines(cluster.quorums),
         *([] if cluster.local_sockets else ["local_sockets = false"]),
         *_contents_lines(cluster),
+        *([f"retired_index = {cluster.retired_index}"] if cluster.retired_index else []),
         *_history_lines(cluster),
         "",
         "# The root directory before the first operation.",

@@ -32,7 +32,9 @@ def link_of(cluster: Cluster) -> Link:
 def next_version(members: Cluster, *predecessors: Cluster) -> Cluster:
     """A cluster as a version that follows all of these."""
     links = sorted({link for one in predecessors for link in (*one.history, link_of(one))})
-    new = replace(members, version=links[-1][0] + 1)
+    new = replace(members, version=links[-1][0] + 1, retired_index=0)
+    if (highest := max(one.highest_index for one in predecessors)) > new.highest_index:
+        new = replace(new, retired_index=highest)
     return replace(new, history=(*links, link_of(new)))
 
 

@@ -112,6 +112,13 @@ class Cluster:
     reserve_bytes: int = RESERVE_BYTES
     history: tuple[Link, ...] = ()
     """The versions that this one was made from, in order; itself too, unless it was made by hand."""
+    retired_index: int = 0
+    """The highest index of a client that is gone, if that is above all present ones."""
+
+    @property
+    def highest_index(self) -> int:
+        """That a client has had.  Answers, leases, quotas and blame go by the index, so none is given out twice."""
+        return max(self.retired_index, *(client.index for client in self.clients))
 
     @property
     def replicates_contents(self) -> bool:

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
-        *("contents", "key_fingerprint", "reserve_bytes", "history", "genesis", "server", "client"),
+        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index", "genesis", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
