@@ -32,7 +32,9 @@ def handover(
     from qunfs.fuse_client.contents import ContentStore, FolderInUse
     from qunfs.processes import followed
 
-    loaded, folder = cluster.load(directory), followed(folder)
+    loaded, is_link, folder = cluster.load(directory), folder.is_symlink(), followed(folder)
+    if is_link:  # what cp -a makes of a folder that is kept on another disk
+        raise LocalError(f"that is a link to {folder}, and no copy: make one (cp -aL), or name that folder itself")
     if not (folder / "store").is_file():
         raise LocalError(f"{folder} is no contents folder: name one, such as OLD/clients/NAME/contents")
     try:
@@ -47,11 +49,11 @@ def handover(
 
 def _require_no_ties(folder: Path) -> None:
     """Raises LocalError for whatever would still reach from the folder to its former cluster."""
-    from qunfs.fuse_client import journal
+    from qunfs.fuse_client import belonging, journal
     from qunfs.nfsd.locks import monitor_list
     from qunfs.nfsd.locks.table import Quota
 
-    if (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink():
+    if belonging.shares_files(folder):
         raise LocalError(f"{folder} may share its files with another folder, by links: hand over a copy (cp -aL)")
     if journal.JournalFile(folder).backlog().entries:
         raise LocalError(

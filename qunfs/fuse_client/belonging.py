@@ -1,4 +1,4 @@
-"""``FOLDER/cluster``: the identity of the one cluster that may use a contents folder.
+"""``FOLDER/cluster.id``: the identity of the one cluster that may use a contents folder.
 
 A cluster that was loaded from a dump has the ids and stores of the first one.  With the same folder, either would
 delete and overwrite the bytes of the other's files.
@@ -13,12 +13,12 @@ from typing import Final
 
 from qunfs.cluster import FILE_NAME, Cluster, keys, load
 from qunfs.fuse_client.contents import ContentStore
-from qunfs.paths import sync_directory
+from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)
 
-NAME: Final = "cluster"
+NAME: Final = "cluster.id"
 
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
@@ -31,6 +31,11 @@ def is_own(cluster: Cluster, folder: Path) -> bool:
     return (folder / NAME).exists() and _objection(cluster, folder) is None
 
 
+def shares_files(folder: Path) -> bool:
+    """Whether a folder looks like a copy that is made of links, or like the original of one.  Raises OSError."""
+    return (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink()
+
+
 def assign(cluster: Cluster, folder: Path) -> None:
     """Make a folder, whose lock the caller holds, this cluster's.  Raises OSError."""
     keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
@@ -39,7 +44,7 @@ def assign(cluster: Cluster, folder: Path) -> None:
 
 def _admit(cluster: Cluster, folder: Path) -> None:
     if objection := _objection(cluster, folder):
-        command = shlex.join(["qunfs", "handover", str(folder), str(cluster.directory)])
+        command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
         raise LocalError(
             f"contents folder {folder} {objection}: for a trial use a copy of it (docs/dump.md); "
             f"if no other cluster needs it any more: {command}"
@@ -53,11 +58,11 @@ def _admit(cluster: Cluster, folder: Path) -> None:
 
 def _objection(cluster: Cluster, folder: Path) -> str | None:
     try:
-        text = (folder / NAME).read_bytes().strip()
+        text = read_small(folder / NAME).strip()
     except FileNotFoundError:
         return _objection_to_unnamed(cluster, folder)
     except OSError as error:
-        raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}") from error
+        raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
     if not re.fullmatch(rb"[0-9a-f]{32}", text):
         return f"does not say whose it is, for its file {NAME!r} is damaged"
     if text.decode() != cluster.identity.hex():
@@ -70,10 +75,13 @@ def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
     store = (folder / "store").stat()  # written once, at the first use
     if not store.st_size:
         return None
+    is_older = store.st_mtime_ns < cluster.genesis.time_ns
+    if is_older and shares_files(folder):
+        return "is older than this cluster, and shares its files with another folder"
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
             with contextlib.suppress(LocalError):
                 if load(Path(*above)).identity == cluster.identity:
                     return None
             return f"belongs to another cluster ({Path(*above)})"
-    return "is older than this cluster" if store.st_mtime_ns < cluster.genesis.time_ns else None
+    return "is older than this cluster" if is_older else None

@@ -3,7 +3,7 @@
 ::
 
     FOLDER/store           the UUID; also the lock that keeps a second mount out
-    FOLDER/cluster         whose it is: see belonging.py
+    FOLDER/cluster.id      whose it is: see belonging.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
 

@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
@@ -84,7 +85,7 @@ def test_a_released_folder_is_that_of_the_cluster_it_lies_in(first: Cluster, sec
     os.utime(own / "store", ns=(0, 0))
     with closing(open_folder(first, own)) as store:
         assert (store.identity.hex(), store.has(0x10AB)) == (STORE.strip().replace("-", ""), True)
-    assert (own / "cluster").read_text() == f"{first.identity.hex()}\n"
+    assert (own / "cluster.id").read_text() == f"{first.identity.hex()}\n"
 
 
 def test_one_that_lies_elsewhere_is_not_that_of_a_later_cluster(
@@ -96,6 +97,20 @@ def test_one_that_lies_elsewhere_is_not_that_of_a_later_cluster(
     refuses(second, old, "another cluster")
 
 
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+def test_links_to_a_released_folder_are_no_copy(first: Cluster, second: Cluster, link: Callable[..., None]) -> None:
+    own = released(first.contents_directory("client-1"), second.genesis.time_ns - 1)
+    refuses(second, shutil.copytree(own, second.contents_directory("client-1"), copy_function=link), "shares its files")
+    open_folder(first, own).close()
+
+
+def test_a_released_folder_may_hold_the_directory_of_its_cluster(first: Cluster, tmp_path: Path) -> None:
+    old = released(tmp_path / "old", first.genesis.time_ns + 1)
+    moved = cluster.load(first.directory.rename(old / "cluster"))
+    open_folder(moved, old).close()
+    assert belonging.is_own(moved, old)
+
+
 def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(belonging, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     open_folder(first, released(first.contents_directory("client-1"), 0)).close()
@@ -103,7 +118,7 @@ def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: 
 
 @pytest.mark.parametrize("text", [b"", b"\xff" * 32])
 def test_a_damaged_identity_is_mended_by_a_handover(first: Cluster, folder: Path, text: bytes) -> None:
-    (folder / "cluster").write_bytes(text)
+    (folder / "cluster.id").write_bytes(text)
     refuses(first, folder, "damaged")
     handover(folder, first.directory)
     open_folder(first, folder).close()
@@ -122,6 +137,8 @@ def test_no_handover_of_what_is_still_tied_to_its_cluster(
         refused("in use")
     refused("by links", shutil.copytree(folder, tmp_path / "linked", copy_function=os.link))
     shutil.rmtree(tmp_path / "linked")
+    second.contents_directory("client-1").symlink_to(folder)
+    refused("is a link to", second.contents_directory("client-1"))
     (folder / "lock-clients.json").write_text('{"format": 1, "state": 1, "hosts": [["192.0.2.7", "ann"]]}')
     refused("hold locks")
     monkeypatch.setattr(journal.JournalFile, "backlog", lambda _: Mock(entries=["one"]))
