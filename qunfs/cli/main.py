@@ -17,6 +17,8 @@ from qunfs.system_errors import is_expected
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
+EXIT_NOT_CHECKED = 8
+"""In place of EXIT_FAILED for fsck, whose 1 says that all faults are repaired."""
 EXIT_INTERRUPTED = 130
 _DIGITS_MAX = 255
 """No name of a file is longer.  Python refuses to make an int or a float of a number that is much longer."""
@@ -86,7 +88,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
 def main() -> None:
     """Run the command line."""
     dump_on_signal()
-    with plain_errors("qunfs", EXIT_FAILED):
+    with plain_errors("qunfs", EXIT_NOT_CHECKED if sys.argv[1:2] == ["fsck"] else EXIT_FAILED):
         run(sys.argv[1:])
 
 

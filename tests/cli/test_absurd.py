@@ -8,10 +8,12 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from qunfs import cluster, mounts, processes, reloading
+from qunfs.cli import fsck, main
 from qunfs.cli.main import run
 from qunfs.cli.output import in_words
 from qunfs.cluster import Cluster, changing
@@ -150,3 +152,13 @@ def test_a_replica_does_not_blame_its_disk_for_a_limit(made: Cluster, limit: str
 def test_a_command_that_cannot_load_its_libraries_says_why(made: Cluster) -> None:
     code, line = limited("-v 40000", "status", made.directory)
     assert (code, "address space" in line) == (1, True)
+
+
+def test_fsck_that_cannot_even_load_does_not_say_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(main, "run", Mock(side_effect=MemoryError))
+    monkeypatch.setattr(main, "dump_on_signal", Mock())
+    monkeypatch.setattr(main, "logging", Mock())
+    monkeypatch.setattr(sys, "argv", ["qunfs", "fsck", "c"])
+    with pytest.raises(SystemExit) as ended:
+        main.main()
+    assert ended.value.code == fsck.EXIT_NOT_DONE
