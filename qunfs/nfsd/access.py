@@ -70,14 +70,15 @@ class Access:
         if export.secure and not call.peer.is_privileged:
             log.warning("%s calls from a port above 1023: add insecure to the export's options", call.peer.address)
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
-        if export.private_to is not None and call.peer.uid not in (0, export.private_to.uid):
-            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        if (own := export.private_to) is not None and call.peer.uid != 0:
+            if call.peer.uid != own.uid:
+                raise StatusError(nfsstat3.NFS3ERR_ACCES)
+            _, gid, groups = call.credentials or own
+            held = (own.gid, *own.groups)
+            return Credentials(own.uid, gid if gid in held else own.gid, tuple([one for one in groups if one in held]))
         if call.credentials is None or export.all_squash:
             return Credentials(export.anonuid, export.anongid)
         uid, gid, groups = call.credentials
-        if (own := export.private_to) is not None and call.peer.uid != 0:
-            held = (own.gid, *own.groups)
-            return Credentials(own.uid, gid if gid in held else own.gid, tuple([one for one in groups if one in held]))
         lowest = 1 if export.root_squash else 0
         if not lowest <= uid <= ID_MAX:
             uid = export.anonuid

@@ -5,7 +5,7 @@ import socket
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
-from qunfs.nfsd.local_users import user_at
+from qunfs.nfsd.local_users import is_roots, user_at
 from qunfs.nfsd.rpc import Address, Peer
 
 
@@ -22,10 +22,10 @@ class Admission(NamedTuple):
             return peer, "nothing is exported to it (see --export)"
         if not self.users:
             return peer, ""
-        host, port, *_ = sock.getsockname()
-        is_stream = sock.type == socket.SOCK_STREAM
-        uid = user_at(peer, Peer(address_of(host), port), socket.IPPROTO_TCP if is_stream else socket.IPPROTO_UDP)
-        if is_stream:
+        uid = 0 if is_roots(peer) else None
+        if uid is None and sock.type == socket.SOCK_STREAM:  # a datagram can be given another socket's address and port
+            host, port, *_ = sock.getsockname()
+            uid = user_at(peer, Peer(address_of(host), port))
             sock.getpeername()  # fails after a reset, when the port may have become somebody else's
         if uid in self.users:
             return peer._replace(uid=uid), ""

@@ -1,8 +1,7 @@
-"""Which user of this machine is at the other end of a socket.  The kernel finds it in constant time (sock_diag(7))."""
+"""Which user of this machine is at the other end of a connection.  The kernel finds it at once (sock_diag(7))."""
 
 import errno
 import functools
-import ipaddress
 import logging
 import socket
 import struct
@@ -16,7 +15,8 @@ log = logging.getLogger("qunfs.nfs")
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLM_F_REQUEST: Final = 1
-_TCP_LISTEN: Final = 10
+_CONNECTED: Final = (1, 4, 5)
+"""ESTABLISHED, FIN_WAIT1 and FIN_WAIT2.  Where a caller is gone, a listener or a new socket may be found."""
 _ANY: Final = 0xFFFFFFFF
 _REQUEST: Final = struct.Struct("=IHH8xBB2xI4s16s16s4xII")
 """nlmsghdr and inet_diag_req_v2."""
@@ -26,12 +26,15 @@ _SHORTAGES: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
 _UNPRIVILEGED_FROM: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
-def user_at(peer: Peer, here: Peer, protocol: int) -> int | None:
-    """Who calls from loopback, if that can be known.  Raises OSError if it may be known later."""
+def is_roots(peer: Peer) -> bool:
+    """Whether no plain user of this machine can have that port."""
+    return peer.is_privileged and peer.port < _first_open_port()
+
+
+def user_at(peer: Peer, here: Peer) -> int | None:
+    """Who is connected from loopback, if that can be known.  Raises OSError if it may be known later."""
     try:
-        if peer.is_privileged and peer.port < _first_open_port():
-            return 0
-        reply = _ask(peer, here, protocol)
+        reply = _ask(peer, here)
     except OSError as error:
         if error.errno in _SHORTAGES:
             raise
@@ -44,8 +47,8 @@ def user_at(peer: Peer, here: Peer, protocol: int) -> int | None:
     if len(reply) < _REPLY.size:
         return None
     kind, state, uid, inode = _REPLY.unpack_from(reply)
-    # A socket that has been closed has no inode, and may pass for root's.  Where one is gone, a listener is found.
-    return uid if kind == _SOCK_DIAG_BY_FAMILY and inode and state != _TCP_LISTEN else None
+    # A socket that has been closed has no inode, and may pass for root's.
+    return uid if kind == _SOCK_DIAG_BY_FAMILY and inode and state in _CONNECTED else None
 
 
 @functools.cache
@@ -57,14 +60,10 @@ def _first_open_port() -> int:
         return 1024
 
 
-def _ask(peer: Peer, here: Peer, protocol: int) -> bytes:
-    is_ipv4 = peer.address.version == 4
-    if here.address.is_unspecified:
-        here = here._replace(address=ipaddress.ip_address("127.0.0.1" if is_ipv4 else "::1"))
-    one, other = (peer, here) if protocol == socket.IPPROTO_TCP else (here, peer)  # for UDP: who would get a reply
+def _ask(peer: Peer, here: Peer) -> bytes:
     header = (_REQUEST.size, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST)
-    ends = (struct.pack(">HH", one.port, other.port), one.address.packed, other.address.packed)
-    family = socket.AF_INET if is_ipv4 else socket.AF_INET6
+    ends = (struct.pack(">HH", peer.port, here.port), peer.address.packed, here.address.packed)
+    family = socket.AF_INET if peer.address.version == 4 else socket.AF_INET6
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
-        kernel.send(_REQUEST.pack(*header, family, protocol, _ANY, *ends, _ANY, _ANY))
+        kernel.send(_REQUEST.pack(*header, family, socket.IPPROTO_TCP, _ANY, *ends, _ANY, _ANY))
         return kernel.recv(_REPLY.size, socket.MSG_DONTWAIT)

@@ -84,12 +84,13 @@ class NfsServer:
                 await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits, self._users)
 
     async def _be_portmapper(self, host: str, entries: list[Entry], *, task_status: trio.TaskStatus[None]) -> None:
+        """For all users: it tells only ports, and root too asks it over UDP from any port."""
         dispatcher = Dispatcher(Portmapper(entries, host).programs)
         with listen(host, PORTMAP_PORT) as listener, listen(host, PORTMAP_PORT, socket.SOCK_DGRAM) as datagrams:
             task_status.started()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits, self._users)
-                await Connections(dispatcher, self._admits, self._portmap_bounds, self._users).serve(listener)
+                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits)
+                await Connections(dispatcher, self._admits, self._portmap_bounds).serve(listener)
 
 
 def parse_listen(text: str) -> tuple[str, int]:

@@ -69,6 +69,14 @@ async def test_by_default_root_is_believed_and_the_own_user_is_nobody_else(site,
 
 
 @needs_root
+async def test_the_own_user_is_not_the_anonymous_one_either(site, top):
+    async with listening(site.start(exports=DEFAULT).but(uid=None)) as connect:
+        link = await connect(owner=OWN)
+        file = ok(await link.call("create", top, b"f", (GUARDED, {}))).handle
+        assert ok(await link.call("getattr", file)).attr.uid == OWN
+
+
+@needs_root
 async def test_by_default_no_other_user_and_no_other_group_gets_in(site, nfs, top, caplog):
     file, server = await nfs.file(top, mode=0o040, gid=7), site.start(exports=DEFAULT)
     async with listening(server.but(groups=(7,))) as connect:
@@ -79,17 +87,15 @@ async def test_by_default_no_other_user_and_no_other_group_gets_in(site, nfs, to
 
 
 @needs_root
-@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1", "::ffff:127.0.0.1"])
 @pytest.mark.parametrize(("owner", "is_open", "uid"), [(OWN, True, OWN), (OTHER, True, None), (0, False, None)])
-def test_the_owner_of_an_open_socket_is_known(kind, host, owner, is_open, uid):
+def test_the_owner_of_an_open_socket_is_known(host, owner, is_open, uid):
     if ":" in host and not Path("/proc/net/if_inet6").exists():
         pytest.skip("this kernel has no IPv6")
-    with listen(host, 0, kind) as server, socket.socket(server.family, kind) as client:
+    with listen(host, 0) as server, socket.socket(server.family) as client:
         os.fchown(client.fileno(), owner, -1)
         client.connect((host, server.getsockname()[1]))
-        client.send(b"x")
-        sock, sender = server.accept() if kind == socket.SOCK_STREAM else (server, server.recvfrom(1)[1])
+        sock, sender = server.accept()
         if not is_open:
             client.close()
         with sock:
@@ -97,10 +103,23 @@ def test_the_owner_of_an_open_socket_is_known(kind, host, owner, is_open, uid):
         assert (peer.uid, bool(refusal)) == (uid, uid is None)
 
 
+@needs_root
+def test_a_datagram_does_not_pass_for_that_of_the_socket_whose_address_it_has():
+    udp, ip_pktinfo = socket.SOCK_DGRAM, 8
+    with listen("127.0.0.1", 0, udp) as server, listen("127.0.0.1", 0, udp) as roots:
+        with listen("127.0.0.2", roots.getsockname()[1], udp) as other:
+            os.fchown(other.fileno(), OTHER, -1)
+            source = (socket.IPPROTO_IP, ip_pktinfo, struct.pack("4x4s4x", socket.inet_aton("127.0.0.1")))
+            other.sendmsg([b"x"], [source], 0, server.getsockname())
+        _, sender = server.recvfrom(1)
+        assert sender == roots.getsockname()
+        assert "unknown user" in JUDGE(server, sender)[1]
+
+
 def test_a_listener_is_no_caller():
     with listen("127.0.0.1", 0) as listener:
         peer = Peer(ip_address("127.0.0.1"), listener.getsockname()[1])
-        assert local_users.user_at(peer, peer._replace(port=2049), socket.IPPROTO_TCP) is None
+        assert local_users.user_at(peer, peer._replace(port=2049)) is None
 
 
 @needs_root
@@ -128,6 +147,8 @@ def test_without_the_kernels_word_only_a_reserved_port_counts(monkeypatch, caplo
 
     monkeypatch.setattr(local_users, "_ask", forbidden)
     monkeypatch.setattr(local_users, "_first_open_port", lambda: first_open)
+    with listen("127.0.0.1", 0) as server, socket.create_connection(server.getsockname()) as connected:
+        assert JUDGE(connected, ("127.0.0.1", port))[0].uid == uid
     with listen("127.0.0.1", 0, socket.SOCK_DGRAM) as server:
         assert JUDGE(server, ("127.0.0.1", port))[0].uid == uid
     assert ("AF_NETLINK" in caplog.text) == (uid is None)

@@ -70,19 +70,18 @@ def test_it_is_the_portmapper(machine):
             assert "version 4 ready" in rpcinfo(machine, "-T", transport, "127.0.0.1", "100021")
 
 
-def test_other_users_get_nothing_on_any_port(machine):
-    def reply(port, kind, program):
+def test_other_users_get_no_locks(machine):
+    def reply(kind, program):
         with socket.socket(type=kind) as sock:
             os.fchown(sock.fileno(), 1234, -1)
             sock.settimeout(PATIENCE_S)
-            sock.connect(("127.0.0.1", port))
+            sock.connect(("127.0.0.1", 2049))
             call = uints(1, 0, 2, *program, 1, 0, 0, 0, 0)
             sock.send(marked(call) if kind == socket.SOCK_STREAM else call)
             return sock.recv(100)
 
     async def replies():
-        places = [(111, PORTMAP), (2049, NLM), (2049, NSM)]
-        return [reply(port, kind, one) for port, one in places for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
+        return [reply(kind, one) for one in (NLM, NSM) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
 
     with machine.nfs("--portmapper", "serve") as server:
         server.mount_command()
@@ -93,6 +92,7 @@ def test_over_ipv6_clients_find_it_and_it_finds_them(machine, tmp_path):
     if "::1" not in machine.run("busybox", "ip", "address").stdout:
         pytest.skip("this kernel has no IPv6")
     options = ("--portmapper", "serve", "--listen", "[::]", "--contents", tmp_path)
+    options += ("--export", "/ localhost(rw,no_root_squash,insecure)")
     with machine.nfs(*options) as server:
         server.mount_command()
         assert "version 4 ready" in rpcinfo(machine, "-T", "tcp6", "::1", "100021")
