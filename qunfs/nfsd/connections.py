@@ -50,7 +50,7 @@ class Bounds:
     calls: int = 512
     """Running.  A call goes on when its connection is lost, since the client is going to repeat it."""
     buffered_bytes: int = 128 * 1024 * 1024
-    """Room for long calls and replies.  An address gets half of it at most, and a connection a 32nd."""
+    """Room for long calls and replies.  A connection gets a 32nd at most, and an address as much as it leaves."""
     stalled_s: float = 10.0
     """How long a client may hardly read or send while others wait for the room that it holds."""
 
@@ -76,8 +76,10 @@ class _Stalled(Exception):
 class _Source:
     """What the connections of an address share.  It lives as long as one of them or of their calls."""
 
-    def __init__(self, room: Room) -> None:
-        self.room, self.calls = room, 0
+    def __init__(self, size: int, around: Room) -> None:
+        self.rooms = Room(size, around), Room(size, around)
+        """For any port and for root's: a user of a machine must not hold up its mounts."""
+        self.calls = 0
 
 
 class _Connection:
@@ -86,7 +88,7 @@ class _Connection:
         self.decoder = RecordDecoder()
         self.records: deque[tuple[bytes, int]] = deque()
         """Calls about to begin, and their room.  trio starts tasks in any order; an UNLOCK must follow its LOCK."""
-        self.room = Room(bounds.buffered_bytes // 32, source.room)
+        self.room = Room(bounds.buffered_bytes // 32, source.rooms[peer.is_privileged])
         self.slots = trio.Semaphore(bounds.calls_of_connection)
         self.sending = trio.StrictFIFOLock()
         self.scope = trio.CancelScope()
@@ -130,7 +132,7 @@ class Connections:
         self._strangers: Crowd[Address, _Connection] = Crowd()
         self._room = Room(bounds.buffered_bytes)
         self._sources: weakref.WeakValueDictionary[Address, _Source] = weakref.WeakValueDictionary()
-        self._outside = _Source(Room(bounds.buffered_bytes // 32))
+        self._outside = _Source(bounds.buffered_bytes, Room(bounds.buffered_bytes // 32))
         self._running = trio.Semaphore(bounds.calls)
         self._activity = select.epoll()
 
@@ -192,7 +194,7 @@ class Connections:
             log.warning("%s is refused: %s", peer.address, refusal)
             crowd, most, source = self._strangers, self._bounds.few, self._outside
         else:
-            new = _Source(Room(self._bounds.buffered_bytes // 2, self._room))
+            new = _Source(self._bounds.buffered_bytes // 2, self._room)
             crowd, most, source = self._clients, self._bounds.connections, self._sources.setdefault(peer.address, new)
         connection = _Connection(sock, peer, source, not refusal, self._bounds)
         crowd.add(peer.address, connection)
@@ -212,11 +214,12 @@ class Connections:
             room = _COPIES * decoder.announced + self._dispatcher.reply_bytes_untrusted(decoder.head)
         else:
             room = self._dispatcher.reply_bytes_untrusted(record)
+        transfer = _Transfer(connection, self._bounds.stalled_s)  # from now, or stalled ones would each have their time
         await _acquire(connection.slots)
         if room:
             await connection.room.take(room)
         try:
-            if record is None and (record := await self._rest(connection)) is None:
+            if record is None and (record := await self._rest(connection, transfer)) is None:
                 connection.slots.release()
                 return False
             await _acquire(self._running)
@@ -230,9 +233,9 @@ class Connections:
             connection.source.calls += 1
         return True
 
-    async def _rest(self, connection: _Connection) -> bytes | None:
+    async def _rest(self, connection: _Connection, transfer: _Transfer) -> bytes | None:
         """A long record; None at the end of the stream."""
-        decoder, transfer = connection.decoder, _Transfer(connection, self._bounds.stalled_s)
+        decoder = connection.decoder
         while (record := decoder.take_untrusted()) is None:
             try:
                 count = self._receive(connection, min(decoder.missing + _HEAD_BYTES, _READ_BYTES))

@@ -6,13 +6,18 @@ import trio
 
 
 class Room:
-    """Bytes, handed out in the order of asking.  Who has them here has them in the room around it too."""
+    """Bytes, handed out in the order of asking.  Who has them here has them in the room around it too.
 
-    __slots__ = ("_around", "_size", "_waiting", "held")
+    A room takes no more of that one than it leaves over, so a few cannot fill it.
+    """
+
+    __slots__ = ("_around", "_claimed", "_size", "_waiting", "held")
 
     def __init__(self, size: int, around: "Room | None" = None) -> None:
         self._size, self._around = size, around
         self._waiting: OrderedDict[trio.Event, int] = OrderedDict()
+        self._claimed = 0
+        """Held by the rooms in this one, some of which may still wait for it here."""
         self.held = 0
 
     @property
@@ -24,7 +29,7 @@ class Room:
     async def take(self, count: int) -> None:
         """More than there is can be had alone."""
         if not self._waiting and self._fits(count):
-            self.held += count
+            self._hold(count)
         else:
             await self._wait(count)
         if self._around is not None:
@@ -41,7 +46,14 @@ class Room:
             self._around.give(count)
 
     def _fits(self, count: int) -> bool:
-        return not self.held or self.held + count <= self._size
+        around = self._around
+        most = self._size if around is None else min(self._size, around._size - around._claimed)
+        return not self.held or self.held + count <= most
+
+    def _hold(self, change: int) -> None:
+        self.held += change
+        if self._around is not None:
+            self._around._claimed += change
 
     async def _wait(self, count: int) -> None:
         turn = trio.Event()
@@ -54,8 +66,8 @@ class Room:
             raise
 
     def _free(self, count: int) -> None:
-        self.held -= count
+        self._hold(-count)
         while self._waiting and self._fits(next(iter(self._waiting.values()))):
             turn, wanted = self._waiting.popitem(last=False)
-            self.held += wanted
+            self._hold(wanted)
             turn.set()

@@ -62,12 +62,13 @@ async def listening(caller):
     """Serve on a free port; a function that connects to it.  Nothing may be left when all clients have gone."""
     connections = caller.server.connections
 
-    async def connect(source="127.0.0.1", owner=None):
+    async def connect(source="127.0.0.1", owner=None, port=0):
         sock = sockets.enter_context(trio.socket.socket())
         if owner is not None:
             os.fchown(sock.fileno(), owner, -1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 17)
-        await sock.bind((source, 0))
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, bool(port))
+        await sock.bind((source, port))
         await sock.connect(listener.getsockname())
         return Link(sock, caller)
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import os
 import resource
 import socket
 import tracemalloc
@@ -117,7 +118,7 @@ async def test_readers_wait_for_room_and_lose_nothing(site, top):
             assert connections.buffered <= 5 * LARGEST
 
     async with listening(nfs) as connect:
-        links = [await connect(f"127.0.0.{1 + number % 3}") for number in range(9)]
+        links = [await connect(f"127.0.0.{1 + number % 6}") for number in range(9)]
         for link in links:
             await link.ask("read", file, 0, LARGEST, times=4)
         await until(lambda: connections.buffered > 4 * LARGEST)
@@ -201,6 +202,55 @@ async def test_a_slow_sender_keeps_its_room_and_a_trickling_one_does_not(site, t
                 mock_clock.jump(6)
         mock_clock.rate = 1
         assert len(nfs.server.connections.clients()) == 1 + is_kept
+
+
+async def stall(connect, nfs, sources, each):
+    """Connections that begin a long call and send no more."""
+    for source in sources:
+        for _ in range(each):
+            await (await connect(source)).stream.send_all(record(bytes(LARGEST))[:5000])
+        await trio.testing.wait_all_tasks_blocked(0.01)
+    assert nfs.server.connections.buffered
+
+
+async def test_addresses_that_stall_leave_room_for_another(site, top):
+    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=PATIENCE_S))
+    file = await nfs.file(top)
+    async with listening(nfs) as connect:
+        await stall(connect, nfs, ["127.0.0.2", "127.0.0.3", "127.0.0.4"], 9)
+        other = await connect()
+        await other.ask("read", file, 0, 10)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        assert other.stream.socket.is_readable()
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root has ports below 1024")
+async def test_a_user_who_stalls_leaves_room_for_the_kernel_of_that_machine(site, top):
+    nfs = site.start(bounds=Bounds(buffered_bytes=33 * LARGEST, stalled_s=PATIENCE_S))
+    file = await nfs.file(top)
+    async with listening(nfs) as connect:
+        await stall(connect, nfs, ["127.0.0.2"], 9)
+        kernel = await connect("127.0.0.2", port=700)
+        await kernel.ask("read", file, 0, 10)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        assert kernel.stream.socket.is_readable()
+
+
+async def test_a_queue_of_stalled_senders_is_waited_for_once(site, top, mock_clock):
+    nfs = site.start(bounds=Bounds(buffered_bytes=LARGEST))
+    file = await nfs.file(top)
+    async with listening(nfs) as connect, trio.open_nursery() as nursery:
+        await stall(connect, nfs, ["127.0.0.1"], 5)
+        writer, other = await connect(), await connect()
+        nursery.start_soon(writer.ask, "write", file, 0, LARGEST, UNSTABLE, bytes(LARGEST))
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        await other.ask("read", file, 0, 10)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        mock_clock.jump(11)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        mock_clock.rate = 1
+        assert nfs.server.connections.clients()[0]["connections"] == 2
+        ok(result_in(await writer.reply(), "write"))
 
 
 async def test_idle_connections_hold_nothing_of_their_last_call(nfs):
