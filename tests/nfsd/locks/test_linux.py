@@ -34,7 +34,7 @@ DAEMONS = f"""
     rpcbind
     rpc.statd --port {STATD} --no-notify
 """
-SERVER = ("--portmapper", "serve", "--grace", "3600")
+SERVER = ("--portmapper", "serve", "--grace", "3600", "--export", "/ localhost(rw,no_root_squash,insecure)")
 
 
 @pytest.fixture
