@@ -135,8 +135,9 @@ class Census:
         """(object, replica) where the replica gave the version of more than can lie another state."""
         self.examples: list[list[int]] = [[] for _ in range(quorums.n)]
         self.failures: dict[int, str] = {}
+        """Why replicas are left out now.  When the lists end, the others are a quorum."""
         self.skipped: set[int] = set()
-        """The replicas of whose lists parts were skipped."""
+        """Those that answer, of whose lists parts were skipped."""
         self.litter = Litter(replicas, quorums)
 
     @property
@@ -155,7 +156,7 @@ class Census:
             await self._fill(streams)
             end = self._end_of_step(streams)
             reach = {stream.server: stream.reach for stream in streams}
-            self.skipped.update(server for server in self.answering if reach[server] < end)
+            self.skipped.update(server for server in reach if reach[server] < end)
             step: defaultdict[int, dict[int, Listed]] = defaultdict(dict)
             for stream in streams:
                 for listed in stream.take(end):
@@ -163,6 +164,7 @@ class Census:
             add([obj for obj in sorted(step) if self._weigh(obj, step[obj], [s for s in reach if reach[s] >= obj])])
             count += len(step)
             self._on_progress(f"{count} objects listed")
+        self.skipped -= self.failures.keys()
         for server in self.answering:
             self.states[server].answered = True
         await self.litter.examine_listed(self.answering)
@@ -171,7 +173,7 @@ class Census:
         async with trio.open_nursery() as nursery:
             for stream in streams:
                 nursery.start_soon(stream.fill)
-        self.failures |= {stream.server: stream.failed for stream in streams if stream.failed is not None}
+        self.failures = {stream.server: stream.failed for stream in streams if stream.failed is not None}
 
     def _end_of_step(self, streams: Sequence[_Stream]) -> int:
         """How far the next pages of a quorum go.  That uses up a page of a correct replica, and so the steps end."""

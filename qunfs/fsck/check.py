@@ -106,8 +106,8 @@ class Check:
             report.notes.append(f"replica {server} was left out: {why}")
         for server in sorted(census.skipped):
             report.notes.append(
-                f"replica {server} lists far more objects than the others, and not all were counted: "
-                "a client has littered there, or it lies"
+                f"replica {server} lists far more objects than the others (a client has littered there, or it lies), "
+                "or was late for a while: not all were counted"
             )
         lagging = Lagging(self.core, self.replicas, self.quorums, census)
         unseen = await self._tell_what_may_be_lost(book, lagging, census, report)

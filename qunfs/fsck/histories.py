@@ -34,9 +34,12 @@ class Replicas(Protocol):
 
 
 async def histories_of(
-    replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], objects: Sequence[int]
+    replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], objects: Sequence[int], patient: bool = False
 ) -> list[Histories]:
-    """What some servers show of up to TOGETHER objects.  Those that do not say in time are missing."""
+    """What some servers show of up to TOGETHER objects.  Those that do not say in time are missing.
+
+    ``patient``: a quorum does not shorten that time.
+    """
     question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
     shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
     answered: list[int] = []
@@ -49,7 +52,7 @@ async def histories_of(
             if (history := result.histories[0].history) is not None:
                 histories[server] = history
         answered.append(server)
-        if quorums.contains_quorum(mask_of(answered)):
+        if not patient and quorums.contains_quorum(mask_of(answered)):
             scope.deadline = min(scope.deadline, trio.current_time() + _AFTER_QUORUM_S)
 
     async with trio.open_nursery() as nursery:

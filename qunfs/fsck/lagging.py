@@ -55,8 +55,8 @@ class Lagging:
         return found
 
     async def _heads(self, objects: Sequence[int]) -> dict[int, dict[int, LogicalTimestamp]]:
-        """The newest version of each object at each replica that answers."""
-        shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects)
+        """The newest version of each object at each replica that answers.  One that is behind is often slow, too."""
+        shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects, patient=True)
         return {
             obj: {server: history.head.src for server, history in histories.items()}
             for obj, histories in zip(objects, shown, strict=True)

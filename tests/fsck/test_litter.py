@@ -1,13 +1,16 @@
 """Whatever a client leaves behind, upkeep comes to its end, finds every file, and says who it was."""
 
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from qunfs.cli.litter import litter_lines, litter_objects
 from qunfs.fsck import census
 from qunfs.fsck.histories import histories_of, is_at_rest
+from qunfs.fsck.lagging import settle
 from qunfs.fsck.litter import Litter
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
@@ -35,8 +38,8 @@ async def test_long_lists_of_what_no_other_replica_has_end_nothing(down: set[int
     report = await yard.fsck()
     assert (report.faults, report.files, list(report.litter)) == ([], 8, [GUEST])
     assert (await yard.dump()).files == 8
-    for settle in (False, True):
-        roots, litter = await yard.survey(settle)
+    for settling in (False, True):
+        roots, litter = await yard.survey(settling)
         assert (roots, list(litter)) == (files, [GUEST])
 
 
@@ -184,3 +187,53 @@ async def test_upkeep_ends_whatever_was_strewn(command: str, seed: int, autojump
     else:
         roots, litter = await yard.survey(settle=command == "gc")
         assert (roots, list(litter)) == (files, [GUEST])
+
+
+async def test_creations_that_fail_within_a_group_are_no_litter() -> None:
+    """Their ids get a version without state."""
+    yard = Yard()
+    await yard.create(b"first")
+    async with trio.open_nursery() as nursery:
+        for number in range(12):
+            nursery.start_soon(yard.create, b"%d" % (number // 2))
+    report = await yard.fsck()
+    assert (report.files, report.litter) == (7, {})
+    assert max(state.objects for state in report.replicas) > 9
+
+
+@pytest.mark.usefixtures("small_pages")
+async def test_replicas_that_were_late_once_are_asked_again_after_the_lists(autojump_clock, monkeypatch) -> None:
+    """Else no quorum is left to show that objects are at rest, and a collection rewrites them all."""
+    monkeypatch.setattr(census, "_AGAIN_S", 0.0)
+    yard = Yard()
+    for number in range(24):
+        await yard.create(b"%d" % number)
+
+    def late_at(page: int):
+        pages = count()
+        return lambda reply: None if isinstance(reply, RollReply) and next(pages) == page else reply
+
+    before = {obj: yard.histories(obj) for obj in (await yard.survey(settle=False))[0]}
+    yard.lies = {0: late_at(0), 1: late_at(3)}
+    assert (await yard.survey(settle=True))[0].keys() == before.keys()
+    assert {obj: yard.histories(obj) for obj in before} == before
+    yard.lies = {0: late_at(0), 1: late_at(3)}
+    report = await yard.fsck()
+    assert all(state.answered for state in report.replicas)
+    assert [note for note in report.notes if note.startswith("replica 0 ") and "was late" in note]
+
+
+async def test_fsck_waits_for_a_slow_replica_to_say_that_it_is_behind(autojump_clock) -> None:
+    yard = Yard()
+    obj = await yard.create(b"file")
+    slow, ask = yard.quorums.rotated(obj)[0], yard.ask
+    yard.down = {slow}
+    await settle(yard, obj)
+    yard.down = set()
+
+    async def slowly(server: int, question, timeout_s: float) -> Reply | None:
+        await trio.sleep(2.0 * (server == slow))
+        return await ask(server, question, timeout_s)
+
+    yard.ask = slowly
+    assert (await yard.fsck()).replicas[slow].due == 1

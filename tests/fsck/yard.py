@@ -119,17 +119,17 @@ class Yard:
     # ---- the keeper
 
     async def _finish(self, submit: Callable[..., int], *arguments: object):
-        await trio.lowlevel.checkpoint()
         self.now += 0.001
-        submit(*arguments, self.now)
-        while not self._client.completions:
+        ticket = submit(*arguments, self.now)
+        await trio.lowlevel.checkpoint()  # so that updates of several tasks can leave as a group
+        while not (mine := [done for done in self._client.completions if done.ticket == ticket]):
             outgoing, self._client.rpc.outgoing = self._client.rpc.outgoing, []
             for server, payload in outgoing:
                 self._carry(server, self._step(server, Origin(False, KEEPER, 1), payload))
             if not outgoing:
                 self._wait(0.1)
                 self._client.tick(self.now)
-        done = self._client.completions.pop()
+        self._client.completions.remove(done := mine[0])
         if done.error is not None:
             raise done.error
         return done.result

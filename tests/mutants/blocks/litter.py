@@ -60,6 +60,39 @@ def late_lists_are_given_up() -> None:
     wrap(census._Stream.stop, stop)
 
 
+@mutant("late replicas come back", LISTS, f"{LITTER}replicas_that_were_late_once_are_asked_again_after_the_lists")
+def late_once_is_left_out() -> None:
+    """Two delays make gc rewrite every object."""
+
+    async def fill(real, self, streams) -> None:
+        earlier = self.failures
+        await real(self, streams)
+        self.failures |= earlier
+
+    wrap(Census._fill, fill)
+
+
+@mutant("fsck waits for slow replicas", REST, f"{LITTER}fsck_waits_for_a_slow_replica_to_say_that_it_is_behind")
+def slow_replicas_are_not_behind() -> None:
+    """They pass for being up to date."""
+    wrap(histories.histories_of, lambda real, *arguments, patient=False: real(*arguments))
+
+
+@mutant("failed creations are no litter", BLAME, f"{LITTER}creations_that_fail_within_a_group_are_no_litter")
+def empty_versions_are_litter() -> None:
+    """Clients are blamed for names that exist."""
+
+    def listed(real, self, obj, listings, heard) -> None:
+        real(self, obj, {s: one._replace(lt=one.lt._replace(time=1)) for s, one in listings.items()}, heard)
+
+    def weigh(real, self, obj, listings, heard) -> bool:
+        self.litter.listed(obj, listings, heard)
+        return real(self, obj, listings, heard)
+
+    wrap(Litter.listed, listed)
+    wrap(Census._weigh, weigh)
+
+
 @mutant("an update settles", REST, f"{LITTER}rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild")
 def reading_settles() -> None:
     """A learner waits for ever."""
