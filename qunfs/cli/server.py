@@ -92,8 +92,7 @@ def replace(
     directory, server = _server(first, second)
     where = None if address is None else parse_address("--address", address)
     _require_that_it_can_go(directory, server, force)
-    if not force:
-        _require_that_it_can_learn(cluster.load(directory), server)
+    _require_that_it_can_learn(cluster.load(directory), server, force)
     loaded = changing.rotate_server(directory, server, where, anew=True)
     units.stop(loaded, [server])
     aside = changing.set_data_aside(loaded, server)
@@ -126,23 +125,30 @@ def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None
         require_others(loaded, server)
 
 
-def _require_that_it_can_learn(loaded: "Cluster", server: int) -> None:
-    """Raises LocalError when too few others have data, as far as that is known here, also while they are stopped."""
+def _require_that_it_can_learn(loaded: "Cluster", server: int, force: bool) -> None:
+    """Raises LocalError when too few others may have data, also while they are stopped."""
     from qunfs.cli.asking import ask
-    from qunfs.cli.learners import has_data, servers
+    from qunfs.cli.learners import has_data, is_whole, servers
     from qunfs.protocol.model.quorum import mask_of
 
-    answers = ask(loaded, None)
-    known = [one for one in range(loaded.n) if answers[one] is not None or has_data(loaded, one)]
-    empty = [one for one in range(loaded.n) if one != server and one not in known and loaded.is_here(one)]
-    others = (1 << loaded.n) - 1 & ~mask_of([server, *empty])
-    if not known or loaded.quorums.contains_quorum(others):  # without any data there is nothing to learn
-        return
-    where = shlex.quote(str(loaded.directory))
-    why = "the cluster has no server to spare (t = 0); move its data instead, or load a dump into a new cluster"
-    if empty:
-        why = f"{servers(empty)} must learn first; run: qunfs up {where} && qunfs rebuild {where} --server {empty[0]}"
-    raise LocalError(f"a new server {server} could not learn what the old one has: {why}")
+    everybody = range(loaded.n)
+    answers = [None] * loaded.n if force else ask(loaded, None)
+    empty = [one for one in everybody if loaded.is_here(one) and not has_data(loaded, one) and answers[one] is None]
+    if len(empty) == loaded.n:
+        return  # there is nothing to learn
+    others = [one for one in everybody if one != server]
+    cannot = f"a new server {server} could not learn what the old one has"
+    if not loaded.quorums.contains_quorum(mask_of(others)):
+        raise LocalError(
+            f"{cannot}: the cluster has no server to spare (t = 0); move its data, or load a dump into a new cluster"
+        )
+    unsure = [one for one in others if one in empty or (loaded.servers[one].replacement and not is_whole(answers[one]))]
+    if not force and not loaded.quorums.contains_quorum(mask_of(others) & ~mask_of(unsure)):
+        where = shlex.quote(str(loaded.directory))
+        raise LocalError(
+            f"{cannot}: {servers(unsure)} may have no data. After a replacement, run: qunfs up {where} && "
+            f"qunfs rebuild {where} --server {unsure[0]}; if more disks are lost than t, bring the data back"
+        )
 
 
 def _spread(loaded: "Cluster", server: int) -> list[int]:

@@ -24,7 +24,7 @@ def test_a_second_server_is_not_replaced_before_the_first_has_learnt(tmp_path: P
     """Neither could learn, and their old data would be set aside again if it were put back."""
     directory = _stopped(tmp_path / "c", 1)
     replace(directory, "0")
-    with pytest.raises(LocalError, match="server 0 must learn first"):
+    with pytest.raises(LocalError, match="server 0 may have no data"):
         replace(directory, "1")
     assert cluster.load(directory).version == 2
 
