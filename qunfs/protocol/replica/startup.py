@@ -39,10 +39,11 @@ HAS_PAST: Final = b"has past"
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
 _STARTS_KEPT: Final = 4
-"""Starts that the data knows of: few, as the next one waits until a repairable set has noted the last."""
+"""Starts that the data knows of: few, as the next one waits until more have noted the last than can lie."""
 _AHEAD_MAX: Final = 1 << 5
 """How many more starts than the data knows of others may claim: liars must not use up the numbers."""
 _DAMAGED: Final = "what this server has noted of itself is damaged: rebuild it from the others"
+_OLDER: Final = "the others know of a start of this server that its data does not know of"
 _LATE_S: Final = 2.0
 """Once a quorum knows of a new life, the remaining servers are told again at this interval."""
 
@@ -150,6 +151,7 @@ class Beginning:
             self._hear_of_all(server, reply, now, wall_ns)
             if self.stage is not Stage.ASKING and _said_of(self._server, reply).number >= self._life.number:
                 self._hosts |= 1 << server
+                self._require_latest_start()
         self._see_noted()
         self.tick(now, wall_ns)
 
@@ -207,12 +209,19 @@ class Beginning:
             if not self._is_mine:
                 raise Outdated("the data is another server's")
             if self._quorums.exceeds_malevolent(mask_of([s for s in self._begins if self._is_news(self._said(s))])):
-                raise Outdated("the others know of a start of this server that its data does not know of")
+                raise Outdated(_OLDER)
             self._announce(self._life.number)
         elif known > UNKNOWN or is_older or self._succeeds_another():
             self._recover_from_loss(wall_ns)
         else:
             self._announce(0)
+
+    def _require_latest_start(self) -> None:
+        """Those that were too slow to be asked at first may show that the data is a copy."""
+        number, count = self._life.number, count_of(self._life.start)
+        later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
+        if self._quorums.exceeds_malevolent(mask_of(later)):
+            raise Outdated(_OLDER)
 
     def _succeeds_another(self) -> bool:
         """Whether the driver knows of a past, and anything can be established: in a new cluster nobody could learn."""
@@ -294,16 +303,13 @@ class Beginning:
     def _judge_noted(self) -> None:
         """Go on when a quorum has taken note of this server's life.
 
-        Of the others alone, where there is something to learn: it is they who then show what they had accepted before.
+        Where there is something to learn, a quorum of the others alone must know the life, if not the start: it is they
+        who then show what they had accepted before.
         """
-        if self.learning.learnt_to == WHOLE:
-            if self.is_unnoted:
-                return
-            self.stage = Stage.WHOLE
-        elif self._quorums.contains_quorum(self._noted()):
-            self.stage = Stage.LEARNING
-        else:
+        has_learnt = self.learning.learnt_to == WHOLE
+        if self.is_unnoted or not (has_learnt or self._quorums.contains_quorum(self._hosts)):
             return
+        self.stage = Stage.WHOLE if has_learnt else Stage.LEARNING
         self._has_served = True
         self._note()
 
@@ -319,7 +325,7 @@ class Beginning:
             return
         self._is_ahead = self._is_ahead or has_accepted
         self._is_overdue = self.is_unnoted
-        if self._is_ahead and self._quorums.contains_repairable(self._noted()):
+        if self._is_ahead and self._quorums.exceeds_malevolent(self._noted()):
             self._is_ahead = False
             self._start_in(self._life.number)
             self._have_noted()

@@ -81,7 +81,7 @@ from qunfs.protocol.replica.guarded_store import GuardedStore
 from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
 from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
-from qunfs.protocol.replica.object_sync import GIVE_UP_S, OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
+from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
@@ -151,7 +151,7 @@ class Replica:
         self._sync = Synchroniser(server, quorums, store, limits)
         self._parking: Parking[Origin] = Parking(limits)
         self._vouched: OrderedDict[LogicalTimestamp, tuple[Candidate, float]] = OrderedDict()
-        """Records whose contents are being fetched, and when they were vouched for."""
+        """Records whose contents are being fetched, and until when their vouchers count."""
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
         """By the bytes of a candidate."""
         self._repair_rate = RepairRate()
@@ -565,7 +565,7 @@ class Replica:
     def _is_vouched(self, record: Candidate, now: float) -> bool:
         """Vouching holds for one fetch only: later the record may have been given up."""
         known = self._vouched.get(record.lt)
-        return known is not None and known[0] == record and now < known[1] + GIVE_UP_S
+        return known is not None and known[0] == record and now < known[1]
 
     def _lacking_contents(self, record: Candidate) -> list[int]:
         """The objects of which the record's version has yet to be fetched."""
@@ -603,7 +603,7 @@ class Replica:
             if not finished.success and job.is_made_up:
                 self._adoption_rate.charge(job.asker, ANY_OBJECT, _MADE_UP_COST, now)
             elif finished.success:
-                self._vouched[job.target] = (job.record, now)
+                self._vouched[job.target] = (job.record, job.give_up)
                 if len(self._vouched) > self.limits.waiting_requests_max:
                     self._vouched.popitem(last=False)
         sends: list[Send] = []

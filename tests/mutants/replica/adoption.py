@@ -44,7 +44,7 @@ def adoption_on_the_client_s_word() -> None:
     """A client's record is adopted with whatever contents can be had."""
 
     def take_for_vouched(self, record, now):
-        self._vouched[record.lt] = (record, now)
+        self._vouched[record.lt] = (record, now + 1.0)
         return True
 
     replace(Replica._is_vouched, take_for_vouched)

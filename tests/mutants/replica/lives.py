@@ -2,7 +2,7 @@
 
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import lives
-from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica.learning import WHOLE, Learning
 from qunfs.protocol.replica.life_numbers import Life, is_of_now
 from qunfs.protocol.replica.lives import Lives
 from qunfs.protocol.replica.startup import HAS_PAST, Beginning, Stage, is_unused
@@ -211,14 +211,14 @@ def unnoted_servers_stop() -> None:
     wrap(Beginning.mark_time, stop)
 
 
-@mutant("a repairable set notes a start", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
+@mutant("b+1 note a start before the next", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
 def starts_wait_for_a_quorum() -> None:
     """Every copy passes that is made while a link is broken and a server down."""
     wrap(Beginning._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Beginning.mark_time)
 
 
 @mutant(
-    "a repairable set notes a start",
+    "b+1 note a start before the next",
     LIVES,
     f"{STARTS}::test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next",
 )
@@ -260,25 +260,22 @@ def successors_learn_in_a_new_cluster() -> None:
 
 
 @mutant(
-    "another's life is noted without a start",
+    "a learner needs its life noted by all that it asks, not its start",
     LIVES,
-    "tests/simulation/test_disks.py::test_a_liar_leaves_no_start_behind_that_stops_its_successor",
+    "tests/adversaries/test_starts_that_cannot_be_noted.py::"
+    "test_a_successor_learns_although_one_server_got_the_new_keys_late",
 )
-def starts_are_noted_as_heard() -> None:
-    """One server never notes a start of a liar's successor."""
+def learners_wait_for_their_start() -> None:
+    """A liar plants a late start at one server, and its successor never learns."""
 
-    def with_the_start(real, self, server, life):
-        heard = self._heard[server]
-        real(self, server, heard if heard.number == life.number else life)
+    def only_who_noted(real, self):
+        if self.learning.learnt_to == WHOLE or self._quorums.contains_quorum(self._noted()):
+            real(self)
 
-    wrap(Lives.note, with_the_start, inside=Lives._settle)
+    wrap(Beginning._judge_noted, only_who_noted)
 
 
-@mutant("a repairable set notes a start", LIVES, "tests/adversaries/test_starts_outnumbered.py")
-def starts_wait_for_two() -> None:
+@mutant("late replies expose a copy too", LIVES, "tests/adversaries/test_starts_outnumbered.py")
+def only_the_first_replies_expose_a_copy() -> None:
     """A copy passes, and then those that know of far later starts note none of its own."""
-
-    def as_if_all(real, self):
-        return mask_of(self._others) if self._quorums.exceeds_malevolent(real(self)) else 0
-
-    wrap(Beginning._noted, as_if_all, inside=Beginning.mark_time)
+    returns(Beginning._require_latest_start, None)
