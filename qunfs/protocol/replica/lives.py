@@ -196,7 +196,8 @@ class Lives:
             if number <= self._known[server].number:
                 return
             if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
-                self.note(server, heard if heard.number == number else Life(number, 0))
+                # a start that was heard with it may be a predecessor's: the owner asks again, and tells its own
+                self.note(server, heard if server == self._server and heard.number == number else Life(number, 0))
                 return
 
     # ---- what is known

@@ -151,6 +151,7 @@ class Beginning:
             self._hear_of_all(server, reply, now, wall_ns)
             if self.stage is not Stage.ASKING and _said_of(self._server, reply).number >= self._life.number:
                 self._hosts |= 1 << server
+            if self.stage is Stage.ANNOUNCING:
                 self._require_latest_start()
         self._see_noted()
         self.tick(now, wall_ns)

@@ -19,6 +19,7 @@ RULES = "tests/protocol/test_rules_lives.py"
 SCHEDULES = "tests/adversaries/test_lives_schedules.py"
 MENDS = "tests/adversaries/test_lives_mends.py"
 STARTS = "tests/adversaries/test_starts.py"
+PLANTED = "tests/adversaries/test_starts_that_were_planted.py"
 SUCCESSORS = "tests/adversaries/test_successors.py"
 
 
@@ -279,3 +280,31 @@ def learners_wait_for_their_start() -> None:
 def only_the_first_replies_expose_a_copy() -> None:
     """A copy passes, and then those that know of far later starts note none of its own."""
     returns(Beginning._require_latest_start, None)
+
+
+@mutant(
+    "another's life is noted without a start", LIVES, f"{PLANTED}::test_a_successor_restarts_while_one_server_is_down"
+)
+def starts_are_noted_as_heard() -> None:
+    """One server never notes a start of a liar's successor."""
+
+    def with_the_start(real, self, server, life):
+        heard = self._heard[server]
+        real(self, server, heard if heard.number == life.number else life)
+
+    wrap(Lives.note, with_the_start, inside=Lives._settle)
+
+
+@mutant(
+    "who serves is not taken for a copy",
+    LIVES,
+    f"{PLANTED}::test_the_next_liar_cannot_have_a_serving_successor_set_its_data_aside",
+)
+def serving_servers_pass_for_copies() -> None:
+    """One liar after another has a server set its data aside."""
+
+    def also_afterwards(real, self, *arguments):
+        real(self, *arguments)
+        self._require_latest_start()
+
+    wrap(Beginning._see_noted, also_afterwards, inside=Beginning.told)
