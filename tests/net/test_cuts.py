@@ -3,18 +3,19 @@
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 from qunfs.cluster import Cluster
 from qunfs.driver import base as driver
 from qunfs.net import reactor
+from qunfs.net.connection import Connection
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tcp import CUT
 from qunfs.net.tls import Peer
 from qunfs.server import service
-from tests.net.conftest import Bench
+from tests.net.conftest import HANG_SECONDS, Bench
 from tests.support.cuts import deafen, hear
 
 
@@ -36,6 +37,16 @@ def looking(bench: Bench, condition: Callable[[], object], *parties: Any) -> Non
     bench.until(is_so, *parties)
 
 
+class TcpInfo(NamedTuple):
+    repeats: int
+    probes: int
+    doublings: int
+
+
+def tcp_info(connection: Connection) -> TcpInfo:
+    return TcpInfo(*connection._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 5)[2:])
+
+
 def one_look(bench: Bench, party: Any) -> None:
     bench.now += 2 * reactor.LOOK_S
     party.poll()
@@ -53,6 +64,23 @@ def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays
     looking(bench, lambda: len(client.closed) >= 2, client)
     assert dict(client.closed) == {used: CUT, idle: CUT}
     assert unread.backlog()
+
+
+def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_then(bench: Bench) -> None:
+    server, client = bench.server(0), bench.client()
+    (idle, far_idle), (full, far_full) = [bench.connect(client, server) for _ in range(2)]
+    for _ in range(16):
+        full.send(bytes(1 << 20))
+    bench.until(lambda: tcp_info(full).doublings and not tcp_info(full).repeats, client)
+    deafen(far_idle._socket)
+    deafen(far_full._socket)
+    bench.until(lambda: tcp_info(idle).probes >= 3)
+    if tcp_info(idle).probes < 5:  # unless this process was held up
+        idle.end_if_cut()
+        assert not idle.closed
+    bench.until(lambda: tcp_info(full).probes >= 3)
+    full.end_if_cut()
+    assert full.closed
 
 
 def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: Bench) -> None:
@@ -117,7 +145,7 @@ def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: Bench, monkeypatc
     def by_name(host: str, port: int, flags: int) -> Any:
         if flags:
             return look_up(host, port, flags)
-        answers.wait()
+        answers.wait(2 * HANG_SECONDS)
         return look_up("127.0.0.1", port, 0)
 
     monkeypatch.setattr(reactor, "_look_up", by_name)
