@@ -1,5 +1,7 @@
 """The block servers of a cluster, for programs that run trio (docs/block-servers.md)."""
 
+import errno
+import os
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -56,7 +58,8 @@ class BlockClient(Driver[Dispatcher]):
         """What speaks against servers, by server."""
         return self._client.evidence.findings()
 
-    # ---- to one server, which may lie; all raise OSError, with EHOSTUNREACH when it does not answer
+    # ---- to one server, which may lie; all raise OSError, with EHOSTUNREACH when it does not answer.
+    # What a cut has left unanswered is asked again, and the answer then tells what the second request has changed.
 
     async def put_to(self, server: int, blocks: Mapping[bytes, bytes | memoryview]) -> None:
         """Have it store blocks, or mend its copies of them."""
@@ -130,6 +133,18 @@ class BlockClient(Driver[Dispatcher]):
         """A server has been reached."""
         connection.widen(messages.SOCKET_BYTES)
         super().on_connected(connection)
+
+    def on_closed(self, connection: Connection, reason: str) -> None:
+        """The connection to a server is gone; over a network, a short cut is enough for that."""
+        if not connection.local:
+            self._client.await_return(connection.peer.index, time.monotonic())
+        super().on_closed(connection, reason)
+
+    def on_dial_failed(self, peer: Peer, reason: str) -> None:
+        """A server could not be reached; a refusal shows that it is not the network."""
+        if reason.endswith(os.strerror(errno.ECONNREFUSED)):
+            self._client.await_no_more(peer.index)
+        super().on_dial_failed(peer, reason)
 
     def _dial(self, server: int) -> None:
         entry, local = self._cluster.servers[server], self._cluster.local_blocks_directory(server)

@@ -55,6 +55,8 @@ class Dispatcher:
         self._busy: dict[Lane, None] = {}
         self._allowed_s = [0.0 for _ in KINDS]
         self._up: set[int] = set()
+        self._awaited: dict[int, float] = {}
+        """Until when direct jobs wait for servers whose connection is gone."""
         self._silent: set[Lane] = set()
         self._misses = [0] * quorums.n
         self._operations: dict[int, _Operation] = {}
@@ -102,10 +104,18 @@ class Dispatcher:
         """A connection is up."""
         self._pass_time(now)
         self._up.add(server)
+        self._awaited.pop(server, None)
         self._ask_usage(server)
-        for operation in list(self._operations.values()):
-            for job in operation.jobs:
-                self._advance(job)
+        self._advance_all()
+
+    def await_return(self, server: int, now: float) -> None:
+        """Before :meth:`disconnected`: the network may only be cut, so the server gets the time of a quiet one."""
+        self._awaited[server] = now + _DIRECT_S
+
+    def await_no_more(self, server: int) -> None:
+        """Direct jobs for a server without a connection fail from now on."""
+        if self._awaited.pop(server, None) is not None:
+            self._advance_all()
 
     def disconnected(self, server: int, now: float, /) -> None:
         """A connection is gone, and with it what was asked there."""
@@ -153,6 +163,8 @@ class Dispatcher:
         self._silent = {lane for lane in self._silent if lane.is_silent()}
         for lane in list(self._busy):
             self._look_at(lane)
+        for server in [server for server, until in self._awaited.items() if until <= now]:
+            self.await_no_more(server)
         if now >= self._usage_due:
             self._usage_due = now + _USAGE_EVERY_S
             for server in self._up:
@@ -173,6 +185,11 @@ class Dispatcher:
         return [server for server in range(self._quorums.n) if server in stalled or server not in self._up]
 
     # ---- jobs
+
+    def _advance_all(self) -> None:
+        for operation in list(self._operations.values()):
+            for job in operation.jobs:
+                self._advance(job)
 
     def _advance(self, job: Job, urgent: bool = False) -> None:
         if job.over:
@@ -229,11 +246,14 @@ class Dispatcher:
 
     def _settle_direct(self, job: Job) -> None:
         (server,) = job.order
+        if not job.pending:
+            job.awaited_until = min(job.awaited_until, self._awaited.get(server, self._now))
+        is_gone = not job.pending and job.awaited_until <= self._now
         if job.kind == GET and job.refusals.get(server) == Status.MISSING:
             self._end(job)
         elif job.refusals:
             self._fail(job, placing.error_of(job.refusals[server]))
-        elif not job.pending or self._lanes[job.kind][server].quiet_s > _DIRECT_S:
+        elif is_gone or self._lanes[job.kind][server].quiet_s > _DIRECT_S:
             self._fail(job, OSError(errno.EHOSTUNREACH, f"block server {server} does not answer: see its log"))
 
     def _end(self, job: Job) -> None:

@@ -1,5 +1,6 @@
 """A client's requests of one kind to one block server, and how well that server keeps up with the others."""
 
+import math
 from collections import OrderedDict, deque
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -37,6 +38,8 @@ class Job:
     refusals: dict[int, int] = field(default_factory=dict)
     over: bool = False
     result: Any = None
+    awaited_until: float = math.inf
+    """For a direct one: how long it waits for a new connection, however often that is lost."""
 
 
 class Lane:

@@ -189,6 +189,27 @@ def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():
     assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == errno.EHOSTUNREACH
 
 
+@pytest.mark.parametrize(("away_s", "result"), [(14, [None]), (16, errno.EHOSTUNREACH)])
+def test_who_is_asked_alone_may_be_cut_off_for_as_long_as_it_may_be_quiet(away_s, result):
+    world = World()
+    world.client.await_return(0, world.now)
+    world.client.disconnected(0, world.now)
+    world.events = [(world.now + away_s, -1, 0, None)]
+    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == result
+
+
+def test_hanging_up_again_and_again_gains_no_more_time():
+    world = World()
+    world.client.submit([Job(GET, bytes(32), b"", [0], direct=True)], world.now)
+    ended = []
+    for second in range(16):
+        world.client.await_return(0, world.now + second)
+        world.client.disconnected(0, world.now + second)
+        world.client.connected(0, world.now + second)
+        ended += [(second, completion.result.errno) for completion in world.client.take_output()[1]]
+    assert ended == [(15, errno.EHOSTUNREACH)]
+
+
 @pytest.mark.parametrize("lie", [0, 2**63])
 def test_a_liar_does_not_change_the_room(lie):
     told = [Usage(0, 0, 0, lie, lie, {}), *[Usage(0, 0, 0, 30, 90, {})] * 2]

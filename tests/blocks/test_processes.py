@@ -3,6 +3,7 @@
 import errno
 import os
 import signal
+import socket
 import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -16,13 +17,16 @@ from qunfs.bench.lying_blocks import lying
 from qunfs.bench.system import processes_of, temporary_replicas
 from qunfs.block_server import priority
 from qunfs.block_server.supervisor import block_pid, require_running
+from qunfs.blocks import dispatcher
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import GET
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import changing, keys
 from qunfs.cluster.file import text_of
+from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.blocks.samples import blocks_of
+from tests.support.cuts import deafen
 from tests.support.programs import QUNFS
 
 
@@ -69,6 +73,22 @@ async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp
         assert await errno_of(reader.get([bytes(32)])) == errno.EIO
         assert await errno_of(writer.put({bytes(32): b"garbage"})) == errno.EINVAL
         await until(reader.room)
+
+
+async def test_a_question_to_one_server_outlasts_a_cut_but_no_refusal(directory, monkeypatch):
+    monkeypatch.setenv("QUNFS_TCP", "1")
+    monkeypatch.setattr(dispatcher, "_DIRECT_S", 1e6)
+    with trio.fail_after(120), socket.socket() as nobody:
+        nobody.bind(("127.0.0.1", 0))
+        async with client_of(directory) as client:
+            deafen(client._connections[0]._socket)
+            assert await client.has(0, [bytes(32)]) == [False]
+
+            dial = client._reactor.dial
+            monkeypatch.setattr(client, "_dial", lambda server: dial(Peer("server", server), *nobody.getsockname()))
+            client._connections[0].close("the server has ended")
+            with pytest.raises(OSError, match="block server 0 does not answer"):
+                await client.has(0, [bytes(32)])
 
 
 async def test_a_block_server_gives_way_and_its_replica_does_not(directory):
