@@ -20,18 +20,20 @@ CALL_EVERY_S: Final = 0.5
 """The least time between two calls to a server for which nothing waits."""
 BROKEN_AFTER_S: Final = 1.0
 """A connection that is made anew sooner, as after a change of keys, is no broken link."""
-_NO_ANSWER: Final = "no answer"
+FIRST_CALLS_S: Final = 5.0
+"""The same at the start, when all call each other at once, perhaps on one machine."""
 
 
 @dataclass(slots=True)
 class _Link:
-    lost_at: float
+    broken_at: float
+    """From when on it counts as broken if it has no connection."""
     connections: list[Connection] = field(default_factory=list)
     """The first one is used."""
     queued: list[bytes] = field(default_factory=list)
     is_calling: bool = False
     call_at: float = 0.0
-    why: str = _NO_ANSWER
+    why: str = "no answer"
     """How the last call or connection has ended."""
     is_logged: bool = False
 
@@ -43,7 +45,7 @@ class Links:
         self, others: Iterable[int], dial: Callable[[int], None], clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._dial, self._clock = dial, clock
-        self._links = {server: _Link(clock()) for server in others}
+        self._links = {server: _Link(clock() + FIRST_CALLS_S) for server in others}
 
     def send(self, server: int, payload: bytes) -> None:
         """Send now, or when the server has been reached; it is dropped if the call fails."""
@@ -68,8 +70,8 @@ class Links:
 
     def unreached(self) -> dict[int, str]:
         """The servers that are out of reach, and why."""
-        before = self._clock() - BROKEN_AFTER_S
-        return {s: link.why for s, link in self._links.items() if not link.connections and link.lost_at <= before}
+        now = self._clock()
+        return {s: link.why for s, link in self._links.items() if not link.connections and link.broken_at <= now}
 
     def connected(self, connection: Connection) -> None:
         """A server has been reached, or has called."""
@@ -93,7 +95,7 @@ class Links:
         was_used = link.connections[0] is connection
         link.connections.remove(connection)
         if not link.connections:
-            link.lost_at, link.why = self._clock(), reason
+            link.broken_at, link.why = self._clock() + BROKEN_AFTER_S, reason
             self.keep_up()
         return was_used
 

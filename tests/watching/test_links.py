@@ -138,6 +138,16 @@ def test_a_link_lasts_as_long_as_any_connection_and_one_call_is_made_at_a_time()
     assert links.unreached() == {1: "lost"}
 
 
+def test_the_first_calls_may_take_a_few_seconds() -> None:
+    clock = Mock(return_value=100.0)
+    links = Links([1], Mock(), clock)
+    links.keep_up()
+    clock.return_value += 4
+    assert links.unreached() == {}
+    clock.return_value += 1
+    assert links.unreached() == {1: "no answer"}
+
+
 class Unnoted(Replica):
     is_unnoted = False
 
@@ -146,6 +156,7 @@ class Unnoted(Replica):
 def pair(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Service]]:
     """Servers 0 and 1 on TCP.  They have nothing to say to each other, and the rest is not called."""
     dial = Service._dial
+    monkeypatch.setattr("qunfs.server.links.FIRST_CALLS_S", 0.0)
     monkeypatch.setattr(Service, "_dial", lambda self, server: server < 2 and dial(self, server))
     with contextlib.ExitStack() as stack:
         services = []
