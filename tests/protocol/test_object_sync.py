@@ -159,6 +159,20 @@ def test_others_are_asked_at_once_for_a_host_that_cannot_be_reached(sync: Synchr
     assert {server for server, _, _ in _asked(sync)} == {2, 3}
 
 
+def test_hosts_that_lack_a_version_keep_nobody_from_sending_it(sync: Synchroniser) -> None:
+    """A liar and one that is behind are asked first."""
+    host = VersionStore(MemoryRows(), {})
+    host.add_version(OBJ, TARGET, ZERO_TIMESTAMP, {b"k": b"v"}, b"")
+    sync.want_version(OBJ, TARGET, 0b110, b"", 0.0)
+    finished = None
+    while asked := _asked(sync):
+        for server, number, question in asked:
+            reply = answer_sync(host, question, SMALL) if server > 2 else SyncReply(False, b"", (), False)
+            finished = sync.on_reply(server, number, reply, 0.0) or finished
+    assert finished is not None
+    assert finished.success
+
+
 # ---- vouching
 
 

@@ -14,7 +14,7 @@ SIEGES = [
     Plan(3, 3, mode="liveness", workload="siege"),
     Plan(1, mode="liveness", levels=((0, 1), (0, 1)), workload="siege"),
 ]
-SNAPSHOTS = range(10)
+SNAPSHOTS = range(11)
 
 
 @pytest.mark.parametrize("plan", SIEGES, ids=options)

@@ -96,7 +96,7 @@ def missing_versions_are_not_fetched() -> None:
 @mutant(
     "a host that lacks a version settles nothing",
     SYNC,
-    f"{FETCHING}::test_a_liar_and_one_that_is_behind_do_not_keep_others_from_a_version",
+    f"{SYNCING}::test_hosts_that_lack_a_version_keep_nobody_from_sending_it",
 )
 def ignorance_settles() -> None:
     """More hosts than can lie lack a version, and so nobody has it."""
@@ -111,7 +111,7 @@ def ignorance_settles() -> None:
 def who_lacks_a_version_lies() -> None:
     """A correct server that has collected a version is taken for a liar."""
 
-    def blame_all_others(self, job, agreed, ignorance):
+    def blame_all_others(self, job, agreed):
         for vote, servers in job.votes.items():
             if vote != agreed:
                 self.contradicted |= servers
