@@ -20,9 +20,7 @@ def contents(
     file_mib: Annotated[
         int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
-    stream_mib: Annotated[
-        int, typer.Option(min=10, max=10**7, metavar="N", help="Size of the file in the part memory.")
-    ] = 2048,
+    stream_mib: Annotated[int, typer.Option(min=10, metavar="N", help="Size of the file in the part memory.")] = 2048,
     against: Annotated[
         Path | None,
         typer.Option(
