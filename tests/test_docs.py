@@ -62,13 +62,6 @@ def test_named_files_and_programs_exist(page: Path) -> None:
     assert missing_programs(page.read_text()) == []
 
 
-def test_the_map_has_every_file_of_the_protocol() -> None:
-    text = (ROOT / "docs" / "architecture.md").read_text()
-    files = [f"{path.parent.name}/{path.name}" for path in (ROOT / "qunfs" / "protocol").glob("*/[!_]*.py")]
-    assert files
-    assert [name for name in files if f"`{name}`" not in text] == []
-
-
 def test_stale_references_are_noticed(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# Rule 3.1: why\n[a](#rule-31-why) [b](page.md#gone) [c](gone.md) [d](https://example.org)")

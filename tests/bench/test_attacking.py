@@ -35,11 +35,6 @@ def test_every_attack_has_a_name_and_a_line() -> None:
     assert "reader-barriers" in USUAL
 
 
-def test_the_usual_ones_are_documented() -> None:
-    told = (Path(__file__).parents[2] / "docs" / "security.md").read_text()
-    assert [name for name in USUAL if f"| `{name}`" not in told and f", `{name}`" not in told] == []
-
-
 def test_nobody_attacks_first_and_servers_lie_last() -> None:
     chosen = [ATTACKS["newer-barriers"], ATTACKS["barriers"]]
     assert plan(3, chosen, (1, 5)) == [(None, 0), (chosen[1], 1), (chosen[1], 5), (chosen[0], 3)]

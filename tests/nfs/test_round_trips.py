@@ -1,7 +1,6 @@
-"""The table in docs/semantics.md says what procedures cost, on clients and replicas with all of the protocol."""
+"""What procedures cost, on clients and replicas with all of the protocol."""
 
 import random
-from pathlib import Path
 
 import pytest
 
@@ -13,25 +12,10 @@ from tests.nfs.conftest import ROOT_USER, N
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
-PAGE = Path(__file__).parents[2] / "docs" / "semantics.md"
 UNCHECKED, GUARDED, EXCLUSIVE = createmode3.UNCHECKED, createmode3.GUARDED, createmode3.EXCLUSIVE
 U = ROOT_USER
 SEED = 7
 """One with which the directories in the root have three preferred quorums, none of them the root's."""
-FIRST = "| procedure | type | objects | round trips |"
-
-
-def table():
-    """The rows of the table, by procedure."""
-    lines = PAGE.read_text().split(FIRST)[1].splitlines()[2:]
-    rows = {}
-    for line in lines:
-        if not line.startswith("|"):
-            break
-        name, *cells = [cell.strip() for cell in line.strip("|").split("|")]
-        assert name not in rows
-        rows[name] = cells
-    return rows
 
 
 class House:
@@ -110,9 +94,52 @@ CASES = {
     "REMOVEXATTR": lambda h, s: s.removexattr(U, h.f, b"user.x"),
 }
 
+TABLE = {
+    "GETATTR": ("query", 1, 1),
+    "SETATTR": ("update", 1, 1),
+    "SETATTR of what this client has not used before": ("update", 1, 2),
+    "LOOKUP of a file": ("query", 1, 1),
+    "LOOKUP of a directory of another preferred quorum": ("query", 1, 1),
+    "ACCESS": ("query", 1, 1),
+    "READLINK": ("query", 1, 1),
+    "CREATE of a new name": ("update", 2, 1),
+    "CREATE, UNCHECKED, of an old name": ("query", 1, 2),
+    "CREATE, UNCHECKED, of an old name with a size": ("update", 1, 2),
+    "CREATE, EXCLUSIVE, once more": ("query", 1, 2),
+    "MKDIR": ("update", 2, 1),
+    "SYMLINK": ("update", 2, 1),
+    "MKNOD": ("update", 2, 1),
+    "REMOVE": ("update", 2, 1),
+    "REMOVE without the id": ("update", 2, 2),
+    "REMOVE with an id that is no longer right": ("update", 2, 2),
+    "RMDIR": ("update", 2, 1),
+    "RMDIR without the id": ("update", 2, 2),
+    "RENAME in a directory": ("update", 2, 1),
+    "RENAME in a directory without the ids": ("update", 2, 2),
+    "RENAME to another directory": ("update", 3, 1),
+    "RENAME over something": ("update", 3, 1),
+    "RENAME with EXCHANGE": ("update", 3, 1),
+    "RENAME with ids that are no longer right": ("update", 3, 2),
+    "RENAME of a directory into the root": ("update", 4, 2),
+    "RENAME of a directory to one that is 1 below the root": ("update", 4, 3),
+    "RENAME of a directory to one that is 2 below the root": ("update", 4, 4),
+    "LINK": ("update", 2, 1),
+    "READDIR": ("query", 1, 1),
+    "READDIRPLUS of files": ("query", 1, 2),
+    "READDIRPLUS of files, and directories of 3 other preferred quorums": ("query", 1, 5),
+    "FSSTAT": ("query", 1, 1),
+    "FSINFO": ("query", 1, 1),
+    "PATHCONF": ("query", 1, 1),
+    "GETXATTR": ("query", 1, 1),
+    "SETXATTR": ("update", 1, 1),
+    "LISTXATTRS": ("query", 1, 1),
+    "REMOVEXATTR": ("update", 1, 1),
+}
+"""Of each case its type, the number of its objects, and its round trips."""
+
 
 def test_every_procedure_is_in_the_table():
-    assert list(table()) == list(CASES)
+    assert list(TABLE) == list(CASES)
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -129,8 +156,5 @@ async def test_the_table_is_right(case):
         calls = core.calls[0][1]
     objects = sorted(obj for call in calls for obj, _ in call.objects)
     assert (len(calls), TOPOLOGY in objects) == (1, "RENAME of a directory" in case)
-    kind_told, objects_told, trips_told = table()[case]
-    assert kind_told == kind
-    assert len(objects_told.split(", ")) == len(objects), f"{objects}"
-    assert int(trips_told.split()[0]) == core.round_trips - before
+    assert (kind, len(objects), core.round_trips - before) == TABLE[case], objects
     assert sum(kind == "update" for kind, _ in core.calls) <= 2

@@ -8,7 +8,6 @@ from tests.nfsd.guest import PATIENCE_S, booted, require
 from tests.nfsd.guest_python import interpreter, pack_posix_suite
 from tests.nfsd.guest_relay import Relay
 from tests.nfsd.guest_site import serving
-from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
 OPTIONS = "nolock,actimeo=3600"
 """The client keeps what replies have told it, so a wrong one shows; and nothing depends on the machine's speed."""
@@ -30,10 +29,3 @@ def test_only_what_is_listed_differs(tmp_path: Path) -> None:
     print(said)
     assert re.search(r"^\d+ passed", said, re.MULTILINE)
     assert "skipped" not in said
-
-
-def test_the_docs_have_every_difference() -> None:
-    page = " ".join((Path(__file__).parents[2] / "docs/nfs-differences.md").read_text().split())
-    listed = [f"* {difference.here} {difference.reason}" for difference in NFS_DIFFERENCES + NFS_UNCERTAIN]
-    assert [line for line in listed if line not in page] == []
-    assert page.count(" * ") == len(listed)

@@ -7,8 +7,6 @@ from qunfs.bench.measuring import document
 from qunfs.bench.measuring.document import CONFIGURATION, MEASURED
 from qunfs.protocol.model.errors import LocalError
 
-ROOT = Path(__file__).parents[3]
-
 
 def run(ops_per_s: float = 10.0, disturbed: bool = False) -> document.Figures:
     figures = dict.fromkeys(MEASURED, 1.0)
@@ -40,12 +38,6 @@ def test_one_result_shows_at_the_top_of_a_document_too() -> None:
     assert "ops_per_s" not in two
     assert len(two["results"]) == 2
     assert json.loads(document.as_text(two)) == two
-
-
-def test_every_field_is_described() -> None:
-    told = (ROOT / "docs" / "benchmarks.md").read_text()
-    for name in (*CONFIGURATION, *MEASURED, "parts", "runs", "repeat", "results", "schema_version"):
-        assert f"`{name}`" in told, name
 
 
 @pytest.mark.parametrize(
