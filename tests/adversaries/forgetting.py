@@ -16,8 +16,8 @@ from qunfs.protocol.replica.startup import Stage as Begun
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.stage import Stage
-from tests.protocol.scripted import CREDENTIALS, RIGHTS
-from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.protocol.scripted import CREDENTIALS, ISOLATED, RIGHTS
+from tests.simulation.objects import LEDGER, SIMULATED, pack, unpack
 from tests.simulation.oracles import Oracles
 from tests.simulation.watched import WatchedStore
 
@@ -233,3 +233,32 @@ class Forgetting(Stage):
     def finish(self, client: Client) -> int:
         """Carry its messages until it is done; the round trips it took."""
         return self._finish(client, 0)
+
+    def carry(self, client: Client, to: Sequence[int]) -> None:
+        """Have some servers answer what a client asks them, as long as it asks."""
+        while client.rpc.outgoing:
+            outgoing, client.rpc.outgoing = client.rpc.outgoing, []
+            for server, payload in outgoing:
+                for reply in self.deliver(server, Origin(False, ISOLATED, 2), payload) if server in to else ():
+                    client.receive(server, reply, self.now)
+
+    def greet(self, client: Client, servers: Sequence[int]) -> None:
+        """Have servers tell a client which lives they know of."""
+        for server in servers:
+            greeting = self.replicas[server].greeting()
+            if greeting:
+                client.receive(server, greeting, self.now)
+
+    def entries(self, servers: Sequence[int], obj: int) -> list[tuple[bytes, ...]]:
+        """What a correct client reads that reaches these servers only."""
+        client = self.reader(servers, obj)
+        for _ in range(1000):
+            self.carry(client, servers)
+            if client.completions:
+                (answer,) = client.completions.pop().result
+                return list(unpack(answer.value))
+            due = client.next_tick()
+            assert due is not None
+            self.now = max(self.now, due)
+            client.tick(self.now)
+        raise AssertionError("the client waits for ever")

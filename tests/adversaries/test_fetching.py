@@ -1,43 +1,53 @@
-"""Schedules in which liars and clients use how servers fetch versions from each other, and where they put them.
+"""Servers get versions from each other, and keep them, whatever liars and clients do (docs/protocol.md, "Kept
+versions").
 
-Each fails on the code that it was found in.  No more servers are faulty than may be, and liars have no one's keys but
-their own.
+Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
+from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind
-from qunfs.protocol.model.messages import Adopt, Status, SyncReply, Type
-from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.history import (
+    ZERO,
+    ZERO_HISTORY,
+    ZERO_TIMESTAMP,
+    Kind,
+)
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import (
+    Adopt,
+    Status,
+    Sync,
+    SyncReply,
+    Type,
+    pack_update,
+    pack_update_body,
+)
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted
+from qunfs.protocol.model.quorum import servers_of, threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.server.store import open_store
-from tests.adversaries.alone_world import ALONE, CLIENTS, RIGHTS, World
-from tests.adversaries.test_mixed_again import FILES, Adopting, Waiting
+from tests.adversaries.adopting import FILES, Adopting, Waiting
+from tests.adversaries.alone_world import ALONE, CLIENTS, World
+from tests.adversaries.forgetting import Forgetting
 from tests.protocol.contention import RIVAL
-from tests.protocol.scripted import A
+from tests.protocol.scripted import RIGHTS, A
 from tests.simulation.objects import SIMULATED, pack
 from tests.store.disks import disk, fill
 from tests.support.records import method_at
 
+METHOD = Kind.METHOD
 Answers = list[tuple[float, bytes]]
+OTHERS = range(5)
+"""All servers but 5, of six."""
 ROWS = 5000
 LARGE = {b"n": pack(ROWS)} | {b"e" + row.to_bytes(4, "big"): bytes(1000) for row in range(ROWS)}
 """A ledger of 5 MB."""
-OTHERS = range(5)
-"""All servers but 5, of six."""
-
-
-def _make(world: World, servers: Sequence[int], state: Mapping[bytes, bytes] = LARGE) -> None:
-    """Some servers have made the object together."""
-    record = method_at(1, A, client=RIVAL)
-    for server in servers:
-        accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [state], b"done")
-        world.stores[server].commit()
 
 
 def _append(world: World, servers: Sequence[int], client: int = 1) -> None:
@@ -49,9 +59,6 @@ def _append(world: World, servers: Sequence[int], client: int = 1) -> None:
 
 def _honest(world: World, server: int, origin: Origin, payload: bytes, delay: float = 0.0) -> Answers:
     return [(delay, send.payload) for send in world.step(server, origin, payload) if send.origin == origin]
-
-
-# ---- liars that are asked for versions
 
 
 def test_a_liar_and_one_that_is_behind_do_not_keep_others_from_a_version() -> None:
@@ -79,6 +86,14 @@ def test_a_liar_and_one_that_is_behind_do_not_keep_others_from_a_version() -> No
     assert world.run("append", [A])[1] < 1.0
 
 
+def _make(world: World, servers: Sequence[int], state: Mapping[bytes, bytes] = LARGE) -> None:
+    """Some servers have made the object together."""
+    record = method_at(1, A, client=RIVAL)
+    for server in servers:
+        accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [state], b"done")
+        world.stores[server].commit()
+
+
 def test_a_liar_that_is_almost_late_is_not_waited_for_with_each_chunk() -> None:
     """A liar that answers just in time has a server wait for each chunk of what it fetches.
 
@@ -95,9 +110,6 @@ def test_a_liar_that_is_almost_late_is_not_waited_for_with_each_chunk() -> None:
 
     world.liar_says = says
     assert world.run("append", [A])[1] < 1.0
-
-
-# ---- clients that have servers fetch much
 
 
 def test_an_update_that_one_server_alone_has_does_not_make_it_fetch_everything() -> None:
@@ -167,9 +179,6 @@ def test_nobody_is_put_off_because_what_it_repairs_has_lost_meanwhile() -> None:
     assert world.statuses == {Status.ACCEPTED: 1}
 
 
-# ---- disks
-
-
 def test_what_is_left_of_an_object_that_was_fetched_anew_does_not_pile_up() -> None:
     """A server's disk grows without end, since it fetches large objects faster than it clears away what they replace.
 
@@ -216,3 +225,91 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
         _append(world, range(6))
         store.close()
     assert not waits
+
+
+def test_what_is_kept_for_others_is_there_after_a_restart() -> None:
+    """Server 0 lacks an update of A, and fetches what it changes against the version that 0 has.  That takes a moment,
+    in which A is updated 45 times.  The old version would be gone by then, and what was fetched of no use; but somebody
+    else, here a liar, has begun to fetch the old one from 0, which keeps it for that, and builds on it.  When 0 starts
+    again, it makes the same calls without keeping anything for anybody: the log does not fit, and A is damaged for
+    good.
+    """
+    stage = Forgetting([A], b=1, t=1)
+    for _ in range(3):
+        stage.do(METHOD, [A], range(5), range(6))
+    old = stage.stores[0].history(A).head.src
+    stage.do(METHOD, [A], range(5), range(1, 6))
+    update = stage.ask(METHOD, [stage.shown(A, range(1, 6))])
+    ((history, mask),) = update.views[0].groups
+    macs = [column(stage.authenticators[issuer].tags(A, history).vector, 0) for issuer in servers_of(mask)]
+    asked = stage._step(0, Origin(False, 1, 1), pack_update(7, pack_update_body(update), b"".join(macs)))
+    late = [
+        (send.server, reply.payload)
+        for send in asked
+        for reply in stage._step(send.server, Origin(True, 0, 0), send.payload)
+    ]
+    stage.replicas[0].limits = replace(DEFAULT_LIMITS, sync_chunk_bytes=1)
+    stage._step(0, Origin(True, 5, 0), Sync(A, ZERO_TIMESTAMP, old, b"", whole=True).pack(1))
+    stage.do(METHOD, [A], range(1, 6), range(1, 6))
+    for _ in range(45):
+        stage.do(METHOD, [A], range(1, 6), range(6))
+    for server, payload in late:
+        stage._step(0, Origin(True, server, 0), payload)
+    history = stage.stores[0].history(A)
+    stage.start(0)
+    assert stage.stores[0].damaged == set()
+    assert stage.stores[0].history(A) == history
+
+
+def test_a_liar_does_not_keep_everybody_from_fetching_anything() -> None:
+    """Six servers, and 0 lies: whenever it is asked for rows, it sends their digest, which is right, and no rows.
+    Others agree to the digest, and the first of those who gave it is asked for the rows once more: that is the liar
+    again, as fast as it can reply.  No version is ever fetched, and 5, which has lost its disk, never learns anything.
+    """
+    stage = Forgetting([A], b=1, t=1)
+    stage.do(METHOD, [A], range(5), range(6))
+    stage.lose(5)
+
+    def mail(sender: int, _receiver: int, payload: bytes) -> bytes | None:
+        if sender != 0 or payload[0] != Type.SYNC_REPLY:
+            return payload
+        number, reply = parse_reply_untrusted(payload)
+        assert isinstance(reply, SyncReply)
+        return SyncReply(reply.known, reply.digest, (), reply.more).pack(number)
+
+    stage.go(8.0, mail)
+    assert stage.is_whole(5)
+
+
+def _made_with_a_row(world: World, obj: int, servers: Sequence[int]) -> None:
+    """Some servers have made a new object together."""
+    record = method_at(1, obj, client=RIVAL, digest=obj.to_bytes(32, "big"))
+    for server in servers:
+        accept(world.stores[server], [ZERO_HISTORY], record, (ZERO,), [{b"k": b"v"}], b"done")
+
+
+def test_a_liar_does_not_take_all_the_room_for_what_is_fetched() -> None:
+    """Six servers, and 0 lies.  5 fetches six small versions at once, and asks 0 for the rows first.  The liar sends as
+    much as there is room for, to the byte.  That stays until others have agreed to something else, for which there is
+    no room then: 5 asks for it again and again, until it gives up after five seconds.  So it is the next time.
+    """
+    world, room = Waiting(threshold(1), [0]), DEFAULT_LIMITS.staged_bytes_max
+
+    def says(_server: int, _origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
+        nonlocal room
+        if payload[0] != Type.SYNC:
+            return []
+        size = min(room, 4_000_000)
+        room -= size
+        rows = ((b"k", bytes(size - 1)),) if size else ()
+        return [(0.0, SyncReply(True, b"", rows, True).pack(number_untrusted(payload)))]
+
+    world.liar_says = says
+    for obj in range(1000, 1006):
+        _made_with_a_row(world, obj, range(5))
+        request = world.request(METHOD, [world.view(obj, range(5))])
+        assert request is not None
+        world.leave(request, [5])
+    while world.clock.now < 0.1 and world.clock.step():
+        pass
+    assert world.replicas[5]._sync.completed == 6, "it takes 3 ms without the liar"

@@ -1,11 +1,22 @@
-"""A fetch may take longer than vouching lasts (docs/protocol.md, "Vouched adoption")."""
+"""Adoption ends in time, though a fetch is slow or too few can vouch (docs/protocol.md, "Vouched adoption").
 
-from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import Status, Type
+Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
+"""
+
+from collections.abc import Sequence
+
+from qunfs.protocol.model.history import (
+    Kind,
+)
+from qunfs.protocol.model.messages import (
+    Status,
+    Type,
+)
 from qunfs.protocol.replica.state_machine import Origin, Send
-from tests.adversaries.forgetting import Forgetting
-from tests.protocol.scripted import A
+from tests.adversaries.forgetting import Forgetting, without
+from tests.protocol.scripted import ISOLATED, A
 
+METHOD = Kind.METHOD
 LATE = 4
 
 
@@ -43,3 +54,41 @@ def test_a_fetch_that_outlasts_the_vouching_ends_in_adoption() -> None:
     stage.let_through()
     assert record in stage.held(A)[LATE]
     assert stage.adopt(record, LATE).status is Status.ACCEPTED
+
+
+class Answering(Forgetting):
+    """Servers also answer clients later, when they have asked each other."""
+
+    def __init__(self) -> None:
+        self.told: list[tuple[int, bytes]] = []
+        super().__init__([A], b=1, t=1)
+
+    def _post(self, sender: int, sends: Sequence[Send]) -> None:
+        self.told += [(sender, send.payload) for send in sends if send.origin is not None and not send.origin.is_server]
+        super()._post(sender, sends)
+
+
+def test_what_rebuilt_servers_hold_is_read_at_once_while_another_is_down() -> None:
+    """Three servers have lost their disks and learnt all, one after the other.  They do not know what an update of A
+    was answered, so that too few can vouch for it.  Now 2 is down, and a client needs 5, which has missed that update:
+    5 asks the others for five seconds, and then for five more.  So it is with each file that nobody has used since.
+    """
+    stage = Answering()
+    stage.do(METHOD, [A], range(5), range(5))
+    for server in (0, 1, 3):
+        stage.lose(server)
+        stage.go(2.0)
+        assert stage.is_whole(server)
+    client, began = stage.reader([0, 1, 3, 4, 5], A), stage.now
+    stage.told.clear()
+    while not client.completions:
+        while client.rpc.outgoing or stage.told:
+            asked, client.rpc.outgoing = client.rpc.outgoing, []
+            for server, payload in asked:
+                stage._post(server, stage._step(server, Origin(False, ISOLATED, 2), payload))
+            told, stage.told = stage.told, []
+            for server, payload in told:
+                client.receive(server, payload, stage.now)
+        stage.go(0.1, without(2))
+        client.tick(stage.now)
+    assert stage.now - began < 2.0

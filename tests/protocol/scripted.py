@@ -11,7 +11,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, column
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory, barrier
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     Adopt,
@@ -33,10 +33,11 @@ from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.simulation.forgery import under
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 from tests.simulation.oracles import Oracles
 from tests.simulation.watched import WatchedStore
-from tests.support.records import view_of
+from tests.support.records import timestamp, view_of
 
 CREDENTIALS = Credentials(0, 0)
 RIGHTS = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))
@@ -57,6 +58,11 @@ _FIELDS = {
 def altered(value: Altered, **changes: Any) -> Altered:
     """The operation or request with other fields."""
     return type(value)(**{name: getattr(value, name) for name in _FIELDS[type(value)]} | changes)
+
+
+def with_barrier_at(history: ReplicaHistory, time: int, obj: int = A) -> ReplicaHistory:
+    lt = timestamp(time, is_barrier=True, client=9)
+    return under(history, barrier(lt, (obj,), (history.base.lt,)))
 
 
 class Scripted:

@@ -24,8 +24,8 @@ from qunfs.protocol.model.quorum import servers_of, threshold
 from qunfs.protocol.replica.object_sync import Synchroniser
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.protocol.rounds import RECORD, RIVAL, TAKEN, Round, new_client
 from tests.protocol.scripted import CREDENTIALS, A, B, Scripted
-from tests.protocol.test_rules_client import RECORD, RIVAL, TAKEN, Round, _client
 from tests.simulation.objects import LEDGER, SIMULATED, pack
 from tests.support.records import history_of, method_at
 
@@ -108,7 +108,7 @@ def _reply(status: Status, answer: bytes, code: Code = Code.OK, history: Replica
 
 
 def _contradicted(*replies: UpdateReply, name: str = "METHOD") -> int:
-    update_round: UpdateRound = Round(name, _client()._context, RECORD, A, False)
+    update_round: UpdateRound = Round(name, new_client()._context, RECORD, A, False)
     for server, reply in enumerate(replies):
         update_round.take_untrusted(server, reply.pack(0), Q.n)
     return update_round.contradicted(Outcome(True, Code.OK, b"right"))

@@ -3,29 +3,15 @@
 import pytest
 
 from qunfs.protocol.client.lateness import Lateness
-from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
+from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
+from tests.protocol.rounds import AnyQuorum
 
 pytestmark = pytest.mark.pure
 
 USUAL_S = 0.001
 LATE, SPARE = 2, 5
-
-
-class AnyQuorum(Phase):
-    def message(self, _server):
-        return b""
-
-    def note(self, _alike, _servers):
-        pass
-
-    def take_untrusted(self, server, _payload, _servers):
-        self.replied |= 1 << server
-        self.replies += 1
-
-    def judge(self, _final):
-        return self.replies >= 5 or None
 
 
 def run(delays):

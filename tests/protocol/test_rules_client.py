@@ -1,41 +1,27 @@
 """What a client takes for done, whom it shows to whom, and what it waits for, one rule at a time."""
 
-from random import Random
-
 import pytest
 
 from qunfs.protocol.client.history_cache import HistoryCache, to_claim
 from qunfs.protocol.client.repair import JointRead
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
-from qunfs.protocol.client.state_machine import BUFFERS, Client
-from qunfs.protocol.client.update_round import Outcome, UpdateRound, _note_complaints
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.update_round import Outcome, _note_complaints
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
-from qunfs.protocol.model.quorum import servers_of, threshold
+from qunfs.protocol.model.quorum import servers_of
+from tests.protocol.rounds import RECORD, RIVAL, TAKEN, Q, Round, new_client
 from tests.protocol.scripted import A, B, C, Scripted
 from tests.protocol.talk import Talk
-from tests.simulation.objects import LEDGER, SIMULATED, pack, unpack
+from tests.simulation.objects import LEDGER, pack, unpack
 from tests.support.records import barrier_at, history_of, method_at
 
-Q = threshold(1)
-RECORD = method_at(1, A)
-TAKEN = history_of(ZERO, RECORD)
-RIVAL = history_of(ZERO, method_at(1, A, client=2, digest=b"e"))
 PRUNED = history_of(method_at(7, A, client=2, digest=b"f"))
 
 
-def _client(buffers: int = BUFFERS) -> Client:
-    return Client(Identity(1, b"s" * 16), Q, SIMULATED, Random(7).random, buffers=buffers)
-
-
 # ---- when an update is done
-
-
-class Round(UpdateRound):
-    def message(self, _server: int) -> bytes:
-        return b""
 
 
 def _accepted(answer: bytes = b"answer", history: ReplicaHistory = TAKEN) -> UpdateReply:
@@ -47,7 +33,7 @@ FAIL = UpdateReply(Status.FAIL, histories=(Shown(RIVAL, b""),))
 
 
 def _judged(*replies: UpdateReply, name: str = Kind.METHOD.name) -> Outcome | None:
-    update_round = Round(name, _client()._context, RECORD, A, False)
+    update_round = Round(name, new_client()._context, RECORD, A, False)
     for server, reply in enumerate(replies):
         update_round.take_untrusted(server, reply.pack(0), Q.n)
     update_round.note_new()
@@ -234,7 +220,7 @@ def test_what_keeps_nothing_from_being_done_is_noted_all_the_same() -> None:
 
 @pytest.mark.pure
 def test_being_ahead_excuses_only_who_shows_it_with_macs() -> None:
-    phase = Round("COPY", _client()._context, RECORD, A, True)
+    phase = Round("COPY", new_client()._context, RECORD, A, True)
     phase.later = 0b111
     with_macs = FAIL._replace(histories=(Shown(RIVAL, bytes(16 * Q.n)),))
     for server, reply in enumerate((with_macs, FAIL, UpdateReply(Status.BUSY), with_macs)):
@@ -243,7 +229,7 @@ def test_being_ahead_excuses_only_who_shows_it_with_macs() -> None:
 
 
 def test_who_withholds_macs_in_a_read_is_the_one_left_out() -> None:
-    context = _client()._context
+    context = new_client()._context
     context.trust.accuse(4, 0)
     read = JointRead(context, frozenset((A,)), (A,), A, True)
     read.take_untrusted(0, QueryReply((QueryResult(Code.OK, (RECORD.lt,), b"", (Shown(TAKEN, b""),)),)).pack(0), Q.n)
@@ -254,7 +240,7 @@ def test_who_withholds_macs_in_a_read_is_the_one_left_out() -> None:
 
 def _complained_to(*culled: Culled, done: bool = False) -> Client:
     """A client that holds histories of all servers, and was told this by server 0."""
-    client = _client()
+    client = new_client()
     vectors = {server: bytes(16 * Q.n) for server in range(6)}
     client._context.cache.note((A,), (Shown(TAKEN, b"?"),), 0b111111, vectors)
     phase = Round("METHOD", client._context, RECORD, A, False)

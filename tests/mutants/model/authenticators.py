@@ -59,7 +59,8 @@ def macs_of_the_object_only() -> None:
     "MACs bind the lives that the issuer knows of",
     LIVES,
     f"{LIFE_RULES}::test_macs_hold_among_those_who_know_of_the_same_lives",
-    "tests/adversaries/test_lives.py::test_a_server_that_is_not_told_of_a_new_life_does_not_go_by_the_old_one",
+    "tests/adversaries/test_incarnation_agreement.py::"
+    "test_a_server_that_is_not_told_of_a_new_life_does_not_go_by_the_old_one",
 )
 def macs_outlive_lives() -> None:
     """What a server has forgotten still proves something."""

@@ -16,8 +16,6 @@ from tests.mutants.replica._arguments import Altered, latest_call
 LIVES = "docs/protocol.md, lives"
 
 RULES = "tests/protocol/test_rules_lives.py"
-SCHEDULES = "tests/adversaries/test_lives_schedules.py"
-MENDS = "tests/adversaries/test_lives_mends.py"
 STARTS = "tests/adversaries/test_starts.py"
 PLANTED = "tests/adversaries/test_starts_that_were_planted.py"
 SUCCESSORS = "tests/adversaries/test_successors.py"
@@ -81,7 +79,11 @@ def any_number_of_lives() -> None:
     returns(is_of_now, True, inside=Lives.hear_from)
 
 
-@mutant("there is always a later life", LIVES, f"{SCHEDULES}::test_who_takes_a_liar_s_place_can_begin_a_life")
+@mutant(
+    "there is always a later life",
+    LIVES,
+    "tests/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
+)
 def the_last_life_may_begin() -> None:
     """A liar uses up all numbers for whoever takes its place."""
     any_number_of_lives()  # one check upholds both rules
@@ -90,7 +92,7 @@ def the_last_life_may_begin() -> None:
 @mutant(
     "a server goes on to a later start while it runs",
     LIVES,
-    "tests/adversaries/test_lives.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
+    "tests/adversaries/test_old_disks.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
 )
 def copies_pass_until_the_next_start() -> None:
     """A server gets back a copy that was made while it ran, and nobody notices what it lacks."""
@@ -100,7 +102,7 @@ def copies_pass_until_the_next_start() -> None:
 @mutant(
     "a later start is told until a quorum has noted it",
     LIVES,
-    f"{SCHEDULES}::test_a_mark_that_nobody_has_heard_is_made_again",
+    "tests/adversaries/test_old_disks.py::test_a_mark_that_nobody_has_heard_is_made_again",
 )
 def later_starts_are_told_once() -> None:
     """A copy from before passes for all that a server knew, if nobody was there to hear."""
@@ -110,7 +112,7 @@ def later_starts_are_told_once() -> None:
 @mutant(
     "a server goes by the latest life that is noted of it",
     LIVES,
-    f"{SCHEDULES}::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
+    "tests/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
 )
 def lives_are_left_for_good() -> None:
     """A server takes its own data for an older copy."""
@@ -120,20 +122,28 @@ def lives_are_left_for_good() -> None:
 @mutant(
     "a server notes its own life when others do",
     LIVES,
-    f"{SCHEDULES}::test_a_client_does_not_believe_a_server_about_itself",
+    "tests/adversaries/test_incarnations_at_clients.py::test_a_client_does_not_believe_a_server_about_itself",
 )
 def servers_are_ahead_of_others() -> None:
     """Clients wait for ever for what only a server that has gone down knows."""
     replace(Lives.hear, Lives.note, inside=Beginning._have_noted)
 
 
-@mutant("the first start is durable at once", LIVES, f"{MENDS}::test_a_power_cut_does_not_make_a_server_new")
+@mutant(
+    "the first start is durable at once",
+    LIVES,
+    "tests/adversaries/test_old_disks.py::test_a_power_cut_does_not_make_a_server_new",
+)
 def first_starts_wait() -> None:
     """After a power cut a server that has lost its disk passes for a new one."""
     replace(lives._can_wait, lambda before, life: life.number <= before.number)
 
 
-@mutant("notes that wait are written soon", LIVES, f"{MENDS}::test_copies_are_found_out_after_a_power_cut")
+@mutant(
+    "notes that wait are written soon",
+    LIVES,
+    "tests/adversaries/test_old_disks.py::test_copies_are_found_out_after_a_power_cut",
+)
 def notes_wait_for_ever() -> None:
     """After a power cut nobody knows that a copy is one."""
     returns(VersionStore.write_notes, None)
@@ -142,7 +152,8 @@ def notes_wait_for_ever() -> None:
 @mutant(
     "nothing is said in a life that no quorum knows of",
     LIVES,
-    f"{MENDS}::test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
+    "tests/adversaries/test_abandoned_incarnations.py::"
+    "test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
 )
 def lives_are_taken_up_at_once() -> None:
     """A server goes on under another number, loses its disk, and nobody knows that it had said something."""
@@ -157,7 +168,7 @@ def lives_are_taken_up_at_once() -> None:
 @mutant(
     "a repairable set that has heard is enough",
     LIVES,
-    f"{MENDS}::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
+    "tests/adversaries/test_incarnation_agreement.py::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
 )
 def a_quorum_must_have_heard() -> None:
     """Two broken links keep most from taking note of what one goes by."""
@@ -172,7 +183,7 @@ def a_quorum_must_have_heard() -> None:
 @mutant(
     "the owner of a life does not count among those who have heard",
     LIVES,
-    "tests/adversaries/test_lives_third.py::"
+    "tests/adversaries/test_incarnation_agreement.py::"
     "test_what_one_server_has_noted_is_noted_by_all_when_others_forget_that_they_have_heard_it",
 )
 def owners_count_as_hearers() -> None:
