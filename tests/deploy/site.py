@@ -56,7 +56,7 @@ def private_site() -> Iterator[Site]:
     if missing := [name for name in ("unshare", "nsenter", "setpriv", "ip") if not shutil.which(name, path=_PATH)]:
         pytest.skip(f"needs {', '.join(missing)}")
     if Path(__file__).parts[1] in ("srv", "mnt", "run"):
-        pytest.skip("the machines' own folders would cover this checkout")
+        pytest.skip("the machines' own folders would cover this checkout: clone it outside /srv, /mnt and /run")
     streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(with_own_mounts(_FIRST, *_PRIVATE), env=_ENVIRONMENT, text=True, **streams) as holder:
         if (said := holder.stdout.readline()) != "ready\n":

@@ -7,6 +7,7 @@ the volumes that the file gives it.  The image is played by this installation.
 import json
 import re
 import shlex
+import stat
 import sys
 from importlib.metadata import distribution
 from pathlib import Path
@@ -20,7 +21,7 @@ from tests.support.programs import eventually
 
 KUBERNETES = "1.34"
 PROGRAMS = sorted({"/usr", "/etc", "/dev", "/proc", sys.prefix, sys.base_prefix, str(Path(qunfs.__file__).parents[1])})
-OPEN_TO_ALL = all(Path(folder).stat().st_mode & 0o005 == 0o005 for folder in PROGRAMS)
+OPEN_TO_ALL = all(Path(module.__file__).stat().st_mode & stat.S_IROTH for module in (qunfs, yaml))
 ENGINES = """
 docker() { :; }
 kubectl() { if [ "$2" = secret ]; then mkdir -p /run/secrets/$4; cat >/run/secrets/$4/bundle.tar; fi; }
@@ -35,7 +36,7 @@ def contained(user: str, volumes: list[str], words: list[str]) -> str:
     for volume in [*volumes, "/run/hosts:/run/hosts", *(f"{folder}:{folder}:ro" for folder in PROGRAMS)]:
         source, target, *mode = map(shlex.quote, volume.split(":"))
         lines.append(f"if [ -f {source} ]; then install -D /dev/null $root{target}; else mkdir -p $root{target}; fi")
-        lines.append(f"mount -o {','.join(['bind', *mode])} {source} $root{target}")
+        lines.append(f"mount -o {','.join(['rbind', *mode])} {source} $root{target}")
     confined = f"chroot --userspec={user} $root setpriv --no-new-privs {shlex.join(words)}"
     return "\n".join([*lines, "mount -o remount,ro $root", confined])
 
@@ -77,7 +78,7 @@ def test_compose(site: Site) -> None:
     assert_cluster(site, list(file["services"]))
 
 
-@pytest.mark.skipif(not OPEN_TO_ALL, reason="the user of the pods cannot read this installation")
+@pytest.mark.skipif(not OPEN_TO_ALL, reason="the user of the pods cannot read this installation: chmod -R a+rX * .venv")
 def test_kubernetes(site: Site) -> None:
     import kubernetes_validate
 

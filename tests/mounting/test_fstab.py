@@ -48,8 +48,8 @@ def machine(installed: Machine, system: System) -> Iterator[Machine]:
 
 @pytest.fixture
 def nobody(machine: Machine) -> str:
-    if said := machine.run(f"{AS_NOBODY} python -c 'import qunfs' 2>&1 | tail -1"):
-        pytest.skip(f"other users cannot run this installation: {said}")
+    if said := machine.run(f"{AS_NOBODY} {sys.executable} -c 'import qunfs.cli.program' 2>&1 | tail -1"):
+        pytest.skip(f"other users cannot run this installation ({said}): chmod -R a+rX * .venv")
     return AS_NOBODY
 
 
