@@ -90,19 +90,27 @@ RENAMED: Final = {
     "qunfs.net.driver.REDIAL_MAX_S": "qunfs.driver.base.REDIAL_MAX_S",
     "qunfs.net.driver.WAIT_REPORT_S": "qunfs.driver.base.WAIT_REPORT_S",
     "qunfs.net.driver.log": "qunfs.driver.base.log",
+    "qunfs.protocol.answering.Snapshot": "qunfs.old_calls.Snapshot",
     "qunfs.protocol.quorum_rpc.Alike": "qunfs.protocol.client.quorum_rpc.MatchingReplies",
     "qunfs.protocol.steps.Means": "qunfs.protocol.client.context.ClientContext",
 }
 """Single names that did not go with their module, or are called otherwise."""
 
-_TOOK_MEANS: Final = (
-    "qunfs.protocol.fetching.fetch",
-    "qunfs.protocol.repairing.repair",
-    "qunfs.protocol.update_round.adopt",
-    "qunfs.protocol.update_round.send",
-    "qunfs.protocol.updating.update",
-)
-"""Functions whose first parameter, ``context``, was called ``means``."""
+ADAPTED: Final = {
+    "qunfs.protocol.acceptance.accept": "accept",
+    "qunfs.protocol.classify.classify": "classify",
+    "qunfs.protocol.fetching.fetch": "taking_means",
+    "qunfs.protocol.repairing.JointRead": "taking_means",
+    "qunfs.protocol.repairing.repair": "taking_means",
+    "qunfs.protocol.roll.page": "page",
+    "qunfs.protocol.steps.Means": "means",
+    "qunfs.protocol.sync.Job": "job",
+    "qunfs.protocol.update_round.UpdateRound": "taking_means",
+    "qunfs.protocol.update_round.adopt": "taking_means",
+    "qunfs.protocol.update_round.send": "taking_means",
+    "qunfs.protocol.updating.update": "taking_means",
+}
+"""What took other parameters, and its adapter in ``qunfs.old_calls``."""
 
 
 def attributes_of(module: str) -> Callable[[str], Any]:
@@ -112,15 +120,14 @@ def attributes_of(module: str) -> Callable[[str], Any]:
         old = f"{module}.{name}"
         if old in RENAMED:
             home, _, new = RENAMED[old].rpartition(".")
-            return getattr(import_module(home), new)
+            return _as_called_then(old, getattr(import_module(home), new))
         if old in MOVED:
             return import_module(old)
         if name == "__all__":
             renamed = [each.rpartition(".")[2] for each in RENAMED if each.rpartition(".")[0] == module]
             return [each for each in vars(import_module(MOVED.get(module, module))) if each[0] != "_"] + renamed
         if module in MOVED and (name == "__file__" or not name.startswith("__")) and not _is_submodule(module, name):
-            found = getattr(import_module(MOVED[module]), name)
-            return _taking_means(found) if old in _TOOK_MEANS else found
+            return _as_called_then(old, getattr(import_module(MOVED[module]), name))
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
     return attribute
@@ -131,8 +138,11 @@ def _is_submodule(module: str, name: str) -> bool:
     return hasattr(sys.modules[module], "__path__") and find_spec(f"{module}.{name}") is not None
 
 
-def _taking_means(function: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda means, *args, **kwargs: function(means, *args, **kwargs)
+def _as_called_then(old: str, found: Any) -> Any:
+    if old not in ADAPTED:
+        return found
+    calls = import_module("qunfs.old_calls")
+    return calls.adapted(found, getattr(calls, ADAPTED[old]))
 
 
 class _OldModule(ModuleType):

@@ -29,13 +29,12 @@ def test_the_rest_of_the_public_interface_is_where_it_was() -> None:
 
 
 def test_every_name_of_the_release_is_found() -> None:
-    """But for the result of a rule for joint queries that was wrong."""
     missing = []
     for line in (Path(__file__).parent / "names-4934f9b.txt").read_text().splitlines()[1:]:
         module, *names = line.split()
         found = import_module(module)
         missing += [f"{module}.{name}" for name in names if not hasattr(found, name)]
-    assert missing == ["qunfs.protocol.answering.Snapshot"]
+    assert missing == []
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ Nothing is deleted but names that name nothing and second names of directories. 
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final
 
 from qunfs.fsck.findings import Fate, Fault, Kind
 from qunfs.fsck.walk import SUPERUSER, generation
@@ -45,11 +45,19 @@ class Repairs:
         self,
         core: QueryUpdate,
         service: MetadataService,
-        holders: Callable[[int], Awaitable[list[int]]],
-        on_progress: Callable[[str], None],
+        holders: Callable[..., Any] | None = None,
+        on_progress: Callable[[str], None] | None = None,
     ) -> None:
-        """``holders`` tells which replicas hold an object that a quorum does not show."""
-        self._core, self._service, self._holders, self._on_progress = core, service, holders, on_progress
+        """``holders`` tells which replicas hold an object that a quorum does not show.
+
+        The first release had ``on_progress`` in its place.  Without ``holders``, a name that names nothing stays.
+        """
+        if on_progress is None:
+            holders, on_progress = None, holders
+        if on_progress is None:
+            raise TypeError("Repairs() needs on_progress")
+        self._holders: Callable[[int], Awaitable[list[int]]] | None = holders
+        self._core, self._service, self._on_progress = core, service, on_progress
         self._lost_and_found: int | None = None
 
     async def run(self, faults: list[Fault]) -> None:
@@ -81,8 +89,11 @@ class Repairs:
         """Why a fault cannot be repaired, if that is known beforehand."""
         if fault.kind is Kind.TWICE and fault.keep is None:
             return "no name of the root directory can stay: somebody has to look at it"
-        if fault.kind is Kind.DANGLING and is_valid(fault.obj) and (holders := await self._holders(fault.obj)):
-            return f"the name stays: replicas {holders} still hold what it names, and others may have lost it"
+        if fault.kind is Kind.DANGLING and is_valid(fault.obj):
+            if self._holders is None:
+                return "the name stays: without holders, nobody asks whether some replica still holds what it names"
+            if holders := await self._holders(fault.obj):
+                return f"the name stays: replicas {holders} still hold what it names, and others may have lost it"
         if fault.kind in (Kind.ORPHAN, Kind.CYCLE) and await self._find_lost_and_found() is None:
             return "/lost+found cannot be used: it is no directory of root's"
         return None

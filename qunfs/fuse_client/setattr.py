@@ -129,7 +129,12 @@ class AttributeWriter:
 
 
 def requested(
-    attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None, now_ns: int
+    attr: pyfuse3.EntryAttributes,
+    fields: pyfuse3.SetattrFields,
+    others: fattr3 | None = None,
+    now_ns: int = 0,
+    *,
+    as_owner: bool = True,
 ) -> sattr3:
     """The sattr3 of a FUSE SETATTR; ``others``: the object's attributes if the caller lacks an owner's rights to it.
 
@@ -139,16 +144,18 @@ def requested(
     replicas to judge, even if the kernel allowed it because of a capability or an outdated owner.
 
     A time that is out of range becomes the nearest one in range, as on local file systems.
+
+    ``as_owner=False`` is the first release's way to say that the caller chose nothing: no mode, and times are "now".
     """
 
     def time(wanted: bool, value: int) -> int | time_how | None:
         if not wanted:
             return None
-        if others is not None and abs(value - now_ns) < _ABOUT_NS:
+        if not as_owner or (others is not None and abs(value - now_ns) < _ABOUT_NS):
             return SET_TO_CLIENT_TIME
         return min(max(value, TIME_MIN), TIME_MAX)
 
-    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
+    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode and as_owner else None
     if others is not None and mode is not None and mode == others.mode & ~(_SET_ID & ~mode):
         mode = None
     return sattr3(

@@ -277,6 +277,10 @@ class Reactor:
             del self._callbacks[fd]
             self._epoll.unregister(fd)
 
+    def connections_of(self, peer: Peer) -> int:
+        """How many connections a peer has."""
+        return self._connections_of[peer]
+
     def may_connect(self, peer: Peer) -> bool:
         """Whether this peer may have one more connection."""
         return self._connections_of[peer] < self.network.connections_per_peer_max

@@ -171,7 +171,12 @@ class JointRead(Reading):
     __slots__ = ("_context", "_wanted")
 
     def __init__(
-        self, context: ClientContext, objects: frozenset[int], wanted: tuple[int, ...], home: int, everyone: bool
+        self,
+        context: ClientContext,
+        objects: frozenset[int],
+        wanted: tuple[int, ...],
+        home: int,
+        everyone: bool = False,
     ) -> None:
         order = context.trust.preference(home).to_ask
         super().__init__("READ", order, context.cache, (tuple(sorted(objects)),), want_auth=True, everyone=everyone)
