@@ -1,26 +1,18 @@
 """A real cluster and a mount of it, made with the commands that users have."""
 
-import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support.programs import done
+
 REPOSITORY = Path(__file__).parents[2]
 
 PATIENCE_S = 300.0
 """When to give up on a command: machines may be busy."""
-
-
-def qunfs(*words: str | Path) -> None:
-    """Run a command of qunfs that must succeed."""
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
-    this_code = {**os.environ, "PYTHONPATH": os.fspath(REPOSITORY)}  # also in processes that leave the directory
-    done = subprocess.run(command, env=this_code, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-    assert done.returncode == 0, f"{command}: {done.stderr}"
 
 
 @dataclass(frozen=True)
@@ -46,19 +38,28 @@ def _mounted(base: Path, faults: int) -> Iterator[Places]:
     made, mountpoint, plain = base / "c", base / "m", base / "p"
     mountpoint.mkdir()
     plain.mkdir()
-    qunfs("init", made, "-b", str(faults))
+    done("init", made, "-b", str(faults))
     lazily = ["-z"]
     try:
-        qunfs("up", made, "--durability", "async")
-        qunfs("mount", made, mountpoint)
+        done("up", made, "--durability", "async")
+        done("mount", made, mountpoint)
         try:
             yield Places(mountpoint, plain)
             lazily = []
         finally:
-            qunfs("umount", mountpoint, *lazily)
+            done("umount", mountpoint, *lazily)
     finally:
-        qunfs("down", made)
+        done("down", made)
     (log,) = (made / "log").glob("mount-*.log")
     text = log.read_text()
     assert "Traceback" not in text, text
     assert "ERROR" not in text, text
+
+
+def run(*command: object, cwd: Path | None = None) -> str:
+    """Run a program that must succeed; what it printed."""
+    done = subprocess.run(
+        [str(word) for word in command], cwd=cwd, capture_output=True, text=True, check=False, timeout=PATIENCE_S
+    )
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout

@@ -3,7 +3,8 @@
 import re
 from pathlib import Path
 
-from tests.apps.test_programs import needs, run
+from tests.apps.mounting import run
+from tests.support.programs import needs
 
 DBENCH_LOAD = Path("/usr/share/dbench/client.txt")
 

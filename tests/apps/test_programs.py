@@ -10,6 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.apps.mounting import run
+from tests.support.programs import needs
+
 PATIENCE_S = 300.0
 
 OLD_NS = 1_000_000_000_123_456_789
@@ -53,20 +56,6 @@ base.close()
 def sqlite(path: Path, *orders: str) -> list[str]:
     """Run orders on a database; the values of all rows."""
     return run(sys.executable, "-c", SQLITE_RUN, path, *orders).split()
-
-
-def needs(*programs: str) -> pytest.MarkDecorator:
-    missing = [program for program in programs if shutil.which(program) is None]
-    return pytest.mark.skipif(bool(missing), reason=f"needs {', '.join(missing)}")
-
-
-def run(*command: object, cwd: Path | None = None) -> str:
-    """Run a program that must succeed; what it printed."""
-    done = subprocess.run(
-        [str(word) for word in command], cwd=cwd, capture_output=True, text=True, check=False, timeout=PATIENCE_S
-    )
-    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-    return done.stdout
 
 
 def listing(where: Path) -> list[str]:

@@ -6,24 +6,9 @@ import pytest
 from qunfs.bench import drawing, paper, plots
 from qunfs.bench.comparing import lost, rows
 from qunfs.bench.drawing import Line
-from qunfs.bench.measuring.document import CONFIGURATION, MEASURED, document
+from qunfs.bench.measuring.document import document
 from qunfs.bench.report import page
-
-
-def record(workload: str, b: int | None = 1, ops_per_s: float = 100.0, **more: Any) -> dict[str, Any]:
-    run = {
-        **dict.fromkeys(MEASURED, 1.0), "ops_per_s": ops_per_s, "disturbed": False,
-        "latency_us": {"p50": 1e6 / ops_per_s, "mean": 1e6 / ops_per_s}, "server_cpu_us_per_request": {"max": 20.0},
-        "projected_ops_per_s": 2 * ops_per_s,
-    }  # fmt: skip
-    normal = {**dict.fromkeys(CONFIGURATION), "workload": workload, "operation": "increment", "variant": "normal"}
-    runs = [run, {**run, "ops_per_s": 1.2 * ops_per_s}]
-    return {**normal, "b": b, "clients": 1, "durability": "async", **run, "repeat": 2, "runs": runs, **more}
-
-
-def part(operation: str, **more: Any) -> dict[str, Any]:
-    return {**record("part"), "operation": operation, **more}
-
+from tests.bench.records import part, record
 
 CONTENTION = [
     {**part(""), "contending_clients": i, "isolated": {"mean": 1.0} if i < 4 else None,

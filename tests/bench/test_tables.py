@@ -5,7 +5,7 @@ import pytest
 
 from qunfs.bench import tables
 from qunfs.bench.measuring.document import document
-from tests.bench.test_plots import part, record
+from tests.bench.records import part, record
 
 
 def test_a_row_has_one_client_and_the_peak_and_asterisks_for_what_was_disturbed() -> None:

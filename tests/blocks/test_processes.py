@@ -4,7 +4,6 @@ import errno
 import os
 import signal
 import socket
-import subprocess
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -27,7 +26,7 @@ from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.blocks.samples import blocks_of
 from tests.support.cuts import deafen
-from tests.support.programs import QUNFS
+from tests.support.programs import qunfs
 
 
 @pytest.fixture(scope="module")
@@ -56,11 +55,6 @@ async def errno_of(operation):
         await operation
     except OSError as error:
         return error.errno
-
-
-def qunfs(*words):
-    command = [*QUNFS, *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=240)
 
 
 @pytest.mark.parametrize("tcp", ["", "1"])

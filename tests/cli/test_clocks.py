@@ -16,7 +16,7 @@ from qunfs.cli.clocks import complaints, refusing
 from qunfs.cli.status import what_is_missing
 from qunfs.cluster import Cluster
 from tests.support.other_clock import AHEAD_S
-from tests.support.programs import needs_fuse
+from tests.support.programs import needs_fuse, qunfs
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 60.0
@@ -63,11 +63,6 @@ def ahead(seconds: int) -> Iterator[None]:
         patch.setenv(AHEAD_S, str(seconds))
         patch.setenv("PYTHONPATH", finds_tests.rstrip(os.pathsep))
         yield
-
-
-def qunfs(*words: str | Path, module: str = "qunfs.cli.main") -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", module, *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
 
 
 @pytest.fixture(scope="module")

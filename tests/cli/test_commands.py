@@ -47,7 +47,7 @@ COMMANDS = [
 
 
 @pytest.fixture
-def qunfs(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str]]:
+def run_main(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str]]:
     """Run the program in this process: exit code, standard output, standard error."""
 
     def run(*words: str | Path) -> tuple[int, str, str]:
@@ -73,22 +73,22 @@ def test_help_has_an_example_and_the_exit_codes(command: str) -> None:
 
 
 def test_init_makes_a_cluster_and_does_not_overwrite_it(
-    qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path
+    run_main: Callable[..., tuple[int, str, str]], tmp_path: Path
 ) -> None:
-    code, output, errors = qunfs("init", tmp_path / "c", "-b", "1")
+    code, output, errors = run_main("init", tmp_path / "c", "-b", "1")
     assert (code, output) == (0, "")
     assert "6 replicas (b=1, t=1)" in errors
     before = (tmp_path / "c" / "cluster.toml").read_bytes()
-    code, _, errors = qunfs("init", tmp_path / "c", "-b", "1")
+    code, _, errors = run_main("init", tmp_path / "c", "-b", "1")
     assert code == 1
     assert errors.startswith("qunfs: ")
     assert len(errors.splitlines()) == 1
     assert (tmp_path / "c" / "cluster.toml").read_bytes() == before
 
 
-def test_init_takes_sizes_addresses_and_names(qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
+def test_init_takes_sizes_addresses_and_names(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
     addresses = ",".join(f"10.0.0.{i}:9000" for i in range(1, 5))
-    code, _, _ = qunfs("init", tmp_path / "c", "-b", "0", "-t", "1", "--servers", addresses, "--clients", "ann,bob")
+    code, _, _ = run_main("init", tmp_path / "c", "-b", "0", "-t", "1", "--servers", addresses, "--clients", "ann,bob")
     made = cluster.load(tmp_path / "c")
     assert (code, made.n, made.b, made.t) == (0, 4, 0, 1)
     assert [client.name for client in made.clients] == ["ann", "bob"]
@@ -107,48 +107,48 @@ def test_wrong_addresses_are_named(text: str) -> None:
 
 @pytest.mark.parametrize("command", ["up", "down", "status"])
 def test_a_directory_without_a_cluster_gives_one_line(
-    qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path, command: str
+    run_main: Callable[..., tuple[int, str, str]], tmp_path: Path, command: str
 ) -> None:
-    code, output, errors = qunfs(command, tmp_path)
+    code, output, errors = run_main(command, tmp_path)
     assert (code, output) == (1, "")
     assert errors.startswith(f"qunfs: {tmp_path}/cluster.toml: ")
     assert len(errors.splitlines()) == 1
 
 
-def test_wrong_usage_is_code_2(qunfs: Callable[..., tuple[int, str, str]]) -> None:
-    assert qunfs("up")[0] == 2
-    assert qunfs("up", "c", "--durability", "perhaps")[0] == 2
-    assert qunfs("nonsense")[0] == 2
+def test_wrong_usage_is_code_2(run_main: Callable[..., tuple[int, str, str]]) -> None:
+    assert run_main("up")[0] == 2
+    assert run_main("up", "c", "--durability", "perhaps")[0] == 2
+    assert run_main("nonsense")[0] == 2
 
 
 def test_serve_refuses_a_number_that_the_cluster_does_not_have(
-    qunfs: Callable[..., tuple[int, str, str]], made: Cluster
+    run_main: Callable[..., tuple[int, str, str]], made: Cluster
 ) -> None:
-    code, _, errors = qunfs("serve", made.directory, "--server", "6")
+    code, _, errors = run_main("serve", made.directory, "--server", "6")
     assert code == 1
     assert "no server 6; choose one from 0 to 5" in errors
 
 
-def test_down_with_nothing_running_is_done(qunfs: Callable[..., tuple[int, str, str]], made: Cluster) -> None:
-    assert qunfs("down", made.directory) == (0, "", "0 replicas stopped\n")
+def test_down_with_nothing_running_is_done(run_main: Callable[..., tuple[int, str, str]], made: Cluster) -> None:
+    assert run_main("down", made.directory) == (0, "", "0 replicas stopped\n")
 
 
 def test_mount_says_what_is_wrong_before_it_starts_anything(
-    qunfs: Callable[..., tuple[int, str, str]], made: Cluster, tmp_path: Path
+    run_main: Callable[..., tuple[int, str, str]], made: Cluster, tmp_path: Path
 ) -> None:
-    code, _, errors = qunfs("mount", made.directory, tmp_path / "absent")
+    code, _, errors = run_main("mount", made.directory, tmp_path / "absent")
     assert code == 1
     assert "no such directory; make it with: mkdir -p" in errors
-    code, _, errors = qunfs("mount", made.directory, tmp_path, "--client", "zoe")
+    code, _, errors = run_main("mount", made.directory, tmp_path, "--client", "zoe")
     assert code == 1
     assert "choose one of: client-1, client-2" in errors
-    code, _, errors = qunfs("mount", made.directory, tmp_path, "-o", "atr_timeout=1")
+    code, _, errors = run_main("mount", made.directory, tmp_path, "-o", "atr_timeout=1")
     assert code == 2
     assert "-o atr_timeout: unknown; the options are attr_timeout, entry_timeout, allow_other" in errors
 
 
-def test_umount_of_an_ordinary_directory_says_so(qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
-    code, _, errors = qunfs("umount", tmp_path)
+def test_umount_of_an_ordinary_directory_says_so(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
+    code, _, errors = run_main("umount", tmp_path)
     assert code == 1
     assert "nothing is mounted there" in errors
 
@@ -180,8 +180,8 @@ def test_status_names_replicas_that_would_make_a_quorum(tmp_path: Path) -> None:
     assert what_is_missing(sites, replica_rows(sites, answers)) == "for 2 of the replicas 4, 5, 8, 9, such as 4, 8"
 
 
-def test_bench_in_a_plain_directory_writes_json(qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
-    code, output, _ = qunfs(
+def test_bench_in_a_plain_directory_writes_json(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
+    code, output, _ = run_main(
         "bench", "postmark", "--directory", tmp_path, "--files", "20", "--transactions", "40", "--json", "-"
     )
     assert code == 0
@@ -193,9 +193,9 @@ def test_bench_in_a_plain_directory_writes_json(qunfs: Callable[..., tuple[int, 
 
 
 def test_bench_refuses_an_unwritable_json_file_before_it_runs(
-    qunfs: Callable[..., tuple[int, str, str]], tmp_path: Path
+    run_main: Callable[..., tuple[int, str, str]], tmp_path: Path
 ) -> None:
-    code, _, errors = qunfs("bench", "postmark", "--directory", tmp_path, "--json", tmp_path / "no" / "file")
+    code, _, errors = run_main("bench", "postmark", "--directory", tmp_path, "--json", tmp_path / "no" / "file")
     assert code == 1
     assert errors.startswith(f"qunfs: {tmp_path}/no/file: ")
 
@@ -219,25 +219,25 @@ def test_how_far_a_rebuilding_server_is(answer: dict[str, object], far: str) -> 
 
 
 def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
-    tmp_path: Path, qunfs: Callable[..., tuple[int, str, str]]
+    tmp_path: Path, run_main: Callable[..., tuple[int, str, str]]
 ) -> None:
     """Neither the server is here nor the keys of a client that could ask it."""
     hosts = [(f"10.255.255.{last}", 9000) for last in range(1, 7)]
     made = cluster.create(tmp_path / "c", addresses=hosts, clients=1)
     shutil.rmtree(made.directory / "clients")
-    code, output, errors = qunfs("rebuild", made.directory, "--server", "3")
+    code, output, errors = run_main("rebuild", made.directory, "--server", "3")
     assert (code, output) == (1, "")
     assert "key.pem" in errors
-    code, _, errors = qunfs("rebuild", made.directory, "--server", "3", "--from-nothing", "--force")
+    code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing", "--force")
     assert code == 1
     assert "server 3 is not this machine's" in errors
 
 
 def test_data_is_set_aside_without_a_client_s_keys_only_by_force(
-    tmp_path: Path, qunfs: Callable[..., tuple[int, str, str]]
+    tmp_path: Path, run_main: Callable[..., tuple[int, str, str]]
 ) -> None:
     made = cluster.create(tmp_path / "c", clients=1)
     shutil.rmtree(made.directory / "clients")
-    code, _, errors = qunfs("rebuild", made.directory, "--server", "3", "--from-nothing")
+    code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing")
     assert code == 1
     assert "use --force here" in errors

@@ -15,8 +15,8 @@ import pytest
 from qunfs import processes
 from qunfs.cli.dump import _output
 from qunfs.cluster import Cluster
-from tests.cli.test_end_to_end import done, qunfs, running
-from tests.support.programs import eventually
+from tests.support.clusters import running
+from tests.support.programs import done, eventually, qunfs
 
 XATTRS = {"user.a": b"", "user.b": bytes(range(256)), "trusted.c": b"x" * 40_000}
 BOTH: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}

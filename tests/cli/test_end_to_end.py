@@ -1,12 +1,10 @@
 """The commands together: real replicas, a real mount."""
 
-import json
 import os
 import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -14,34 +12,8 @@ import pytest
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import ID_MAX
-from tests.support.programs import QUNFS, eventually
-
-PATIENCE_S = 200.0
-"""When a test gives up; nothing here is expected to take a fiftieth of it."""
-
-
-def qunfs(*words: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [*QUNFS, *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-
-
-def done(*words: str | Path) -> str:
-    """Run a command that must succeed; what it printed."""
-    ended = qunfs(*words)
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout
-
-
-@contextmanager
-def running(directory: Path, b: int) -> Iterator[Cluster]:
-    """A new cluster whose replicas run."""
-    done("init", directory, "-b", str(b))
-    made = cluster.load(directory)
-    try:
-        done("up", directory, "--durability", "async")
-        yield made
-    finally:
-        processes.stop(made, range(made.n))
+from tests.support.clusters import running, status
+from tests.support.programs import PATIENCE_S, done, eventually, qunfs
 
 
 @pytest.fixture(scope="module")
@@ -62,11 +34,6 @@ def mounted(six: Cluster, tmp_path: Path) -> Iterator[Path]:
     finally:
         done("up", six.directory, "--durability", "async")
         done("umount", mountpoint, "-z")
-
-
-def status(made: Cluster) -> dict[str, object]:
-    told: dict[str, object] = json.loads(done("status", made.directory, "--json"))
-    return told
 
 
 def test_a_mount_works_when_the_command_returns_and_is_gone_after_umount(six: Cluster, tmp_path: Path) -> None:

@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -17,16 +16,10 @@ import pytest
 from qunfs import cluster, mounts, processes
 from qunfs.cli.disks import full_disks
 from qunfs.cluster import Cluster
+from tests.support.programs import done
 from tests.watching.tools import here
 
 PATIENCE_S = 60.0
-
-
-def qunfs(*words: str | Path) -> str:
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout
 
 
 def in_time(does: Callable[[], object]) -> None:
@@ -54,7 +47,7 @@ def disk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
     subprocess.run(["mount", "-o", "remount,size=400m,nr_inodes=10000", disk], check=True)
     for words in (("umount", disk / "m"), ("down", disk / "c")):
         with suppress(AssertionError):
-            qunfs(*words)
+            done(*words)
     subprocess.run(["umount", "-l", disk], check=True)
 
 
@@ -91,9 +84,9 @@ def test_status_says_what_full_disks_mean(made: Cluster) -> None:
 def test_everybody_can_make_room(disk: Path, durability: str) -> None:
     m = disk / "m"
     m.mkdir()
-    qunfs("init", disk / "c", "-b", "1")
-    qunfs("up", disk / "c", "--durability", durability)
-    qunfs("mount", disk / "c", m)
+    done("init", disk / "c", "-b", "1")
+    done("up", disk / "c", "--durability", durability)
+    done("mount", disk / "c", m)
     (m / "kept").write_bytes(b"kept")
     fill(m / "big")
 
@@ -103,18 +96,18 @@ def test_everybody_can_make_room(disk: Path, durability: str) -> None:
 
     made = until_full(make)
     assert made > 10
-    rooms = [replica["room"] for replica in json.loads(qunfs("status", disk / "c", "--json"))["replicas"]]
+    rooms = [replica["room"] for replica in json.loads(done("status", disk / "c", "--json"))["replicas"]]
     assert sum(room != "enough" for room in rooms) > 1
-    assert "nothing new can be made until there is room" in qunfs("status", disk / "c")
+    assert "nothing new can be made until there is room" in done("status", disk / "c")
     code, verdict = here("status", disk / "c", "--check", "--timeout", PATIENCE_S)
     assert (code, verdict.count(": disk full") > 1) == (2, True), verdict
     for made_one in m.glob("[0-9]*"):
         made_one.rmdir()
     (m / "kept").chmod(0o600)
-    qunfs("umount", m)
-    qunfs("down", disk / "c")
-    qunfs("up", disk / "c", "--durability", durability)
-    qunfs("mount", disk / "c", m)
+    done("umount", m)
+    done("down", disk / "c")
+    done("up", disk / "c", "--durability", durability)
+    done("mount", disk / "c", m)
     assert (m / "kept").read_bytes() == b"kept"
     os.truncate(m / "big", 1000)
     (m / "big").unlink()
@@ -126,9 +119,9 @@ def test_everybody_can_make_room(disk: Path, durability: str) -> None:
 def test_everything_starts_again_after_a_crash_on_a_full_disk(disk: Path) -> None:
     m = disk / "m"
     m.mkdir()
-    qunfs("init", disk / "c", "-b", "1")
-    qunfs("up", disk / "c")
-    qunfs("mount", disk / "c", m)
+    done("init", disk / "c", "-b", "1")
+    done("up", disk / "c")
+    done("mount", disk / "c", m)
     (m / "big").write_bytes(bytes(1 << 20))
     made = cluster.load(disk / "c")
     for record in mounts.records(made):
@@ -138,7 +131,7 @@ def test_everything_starts_again_after_a_crash_on_a_full_disk(disk: Path) -> Non
     subprocess.run(["umount", "-l", m], check=True)
     until_full(lambda number: (disk / f"other {number}").write_bytes(bytes(1 << 20)))
     fill(disk / "other 0")
-    qunfs("up", disk / "c")
-    qunfs("mount", disk / "c", m)
+    done("up", disk / "c")
+    done("mount", disk / "c", m)
     (m / "big").unlink()
     in_time(lambda: (m / "new").mkdir())

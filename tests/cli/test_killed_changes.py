@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_end_to_end import PATIENCE_S, done
-from tests.cli.test_killed_while_waiting import OneReplica, waits
-from tests.support.programs import eventually
+from tests.cli.one_replica import OneReplica, waits
+from tests.support.programs import PATIENCE_S, done, eventually
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from qunfs import cluster, processes
 from qunfs.cluster import Cluster
-from tests.cli.test_end_to_end import done, qunfs, status
-from tests.support.programs import eventually
+from tests.support.clusters import status
+from tests.support.programs import done, eventually, qunfs
 
 FILES = 40
 """Made before the first disk is lost, and left alone."""

@@ -21,8 +21,9 @@ from qunfs.bench.counter_client import increment_of
 from qunfs.cluster import Cluster, changing, create, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
-from tests.cli.test_end_to_end import done, qunfs, running, status
-from tests.support.programs import eventually
+from tests.cli.bundles import bundle_of, unpacked
+from tests.support.clusters import running, status
+from tests.support.programs import done, eventually, qunfs
 
 
 @pytest.fixture
@@ -157,13 +158,6 @@ def test_a_replica_that_has_not_heard_is_named_and_no_server_gets_other_keys_the
     done("server", "rotate", six.directory, "0")
 
 
-def unpacked(archive: Path, directory: Path) -> Path:
-    """As the command says that it is to be done."""
-    directory.mkdir()
-    subprocess.run(["tar", "-xf", archive, "-C", directory], check=True)
-    return directory
-
-
 def test_the_mount_of_a_removed_client_is_said_to_wait_and_can_be_ended(six: Cluster, tmp_path: Path) -> None:
     mountpoint = tmp_path / "m"
     mountpoint.mkdir()
@@ -205,11 +199,6 @@ async def test_a_client_elsewhere_does_without_the_server_whose_keys_it_does_not
         await trio.to_thread.run_sync(done, "server", "rotate", six.directory, "4")
         assert core.unreached() == [4]
         nursery.cancel_scope.cancel()
-
-
-def bundle_of(made: Cluster, archive: Path, *whom: str) -> Path:
-    done("bundle", made.directory, *whom, "-o", archive)
-    return archive
 
 
 async def test_with_another_server_down_operations_wait_for_the_one_with_other_keys(six: Cluster) -> None:

@@ -13,8 +13,8 @@ import pytest
 from qunfs import mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
-from tests.cli.test_end_to_end import PATIENCE_S, done, qunfs, running
-from tests.support.programs import QUNFS, eventually
+from tests.support.clusters import running
+from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, qunfs
 
 
 @pytest.fixture(scope="module")

@@ -11,9 +11,8 @@ import pytest
 from qunfs import processes
 from qunfs.cli.asking import ask
 from qunfs.cluster import Cluster, load
-from tests.cli.test_end_to_end import done
-from tests.cli.test_members import bundle_of, unpacked
-from tests.support.programs import eventually
+from tests.cli.bundles import bundle_of, unpacked
+from tests.support.programs import done, eventually
 
 UNANNOUNCED = """
 import sys

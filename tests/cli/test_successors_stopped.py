@@ -7,7 +7,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cli.server import replace
 from qunfs.protocol.model.errors import LocalError
-from tests.cli.test_end_to_end import done
+from tests.support.programs import done
 
 
 def _stopped(directory: Path, b: int) -> str:

@@ -8,7 +8,7 @@ import pytest
 from qunfs import cluster, processes
 from qunfs.cli.server import replace
 from qunfs.protocol.model.errors import LocalError
-from tests.cli.test_end_to_end import done
+from tests.support.programs import done
 
 
 def _has_run(directory: Path, t: int) -> str:

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs import cluster, processes
 from qunfs.cli.throttle import LINES_MAX, Throttle
-from tests.cli.test_end_to_end import done, qunfs
+from tests.support.programs import done, qunfs
 
 TIMES = 50
 STRICT = "attr_timeout=0,entry_timeout=0"

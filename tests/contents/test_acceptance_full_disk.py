@@ -9,7 +9,7 @@ import pytest
 from qunfs.cluster import load
 from tests.contents.machines import opened, run, running
 from tests.fuse.conftest import refused
-from tests.fuse.test_full_disk import disk
+from tests.fuse.disks import disk
 from tests.support.programs import QUNFS
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")

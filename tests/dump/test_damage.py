@@ -7,7 +7,7 @@ from qunfs.objects.state import unpack_header
 from qunfs.protocol.model.errors import LocalError
 from tests.dump.conftest import dump, load, new_core, tree_of
 from tests.fsck.conftest import Bench
-from tests.fsck.test_faults import DIRECTORY, FILE, _spoil_index
+from tests.fsck.indexes import DIRECTORY, FILE, spoil_index
 from tests.nfs.tree import check_tree
 
 INDEX = (
@@ -29,7 +29,7 @@ async def loaded(bench: Bench, *, unsound: bool = True) -> dict[int, dict[bytes,
 @pytest.mark.parametrize("how", INDEX)
 async def test_places_in_a_listing(bench: Bench, tree: dict[str, int], how: str) -> None:
     before = tree_of(bench.core)
-    await _spoil_index(bench, tree["a"], how)
+    await spoil_index(bench, tree["a"], how)
     # cookies that entries do not have are not read, and counts are made anew
     sound = how in ("no cookie", "cookie of nothing", "cookie of another", "no index")
     after = await loaded(bench, unsound=not sound)

@@ -27,6 +27,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
+from tests.support.programs import done, qunfs
 
 PATIENCE_S = 120.0
 ASYNC = ("--durability", "async")
@@ -34,17 +35,6 @@ SUPERUSER = Credentials(0, 0)
 
 Spoilt = Callable[[Mapping[bytes, bytes]], Mapping[bytes, bytes | None]]
 """From the rows of an object those that are to be otherwise."""
-
-
-def qunfs(*words: str | Path) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-
-
-def done(*words: str | Path) -> str:
-    ended = qunfs(*words)
-    assert ended.returncode == 0, ended.stderr
-    return ended.stdout
 
 
 @pytest.fixture

@@ -9,10 +9,9 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.checking import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from tests.fsck.conftest import Bench, N
+from tests.fsck.indexes import DIRECTORY, FILE, SYMLINK, cookie_key, spoil_index
 from tests.nfs.conftest import ALICE, ROOT_USER
 from tests.nfs.tree import check_tree
-
-FILE, DIRECTORY, SYMLINK = 1, 2, 5
 
 
 async def test_a_sound_tree_has_no_faults(bench: Bench, tree: dict[str, int]) -> None:
@@ -105,41 +104,6 @@ async def test_a_wrong_link_count_of_a_directory(bench: Bench, tree: dict[str, i
     check_tree(bench.state)
 
 
-def _cookie(number: int) -> bytes:
-    return b"k" + number.to_bytes(8, "big")
-
-
-async def _spoil_index(bench: Bench, where: int, how: str) -> None:
-    spoil = bench.spoil
-    if how == "no cookie":
-        spoil.row(where, _cookie(4), None)
-    elif how == "cookie of nothing":
-        spoil.row(where, _cookie(40), b"nobody")
-        spoil.header(where, next_cookie=41)
-    elif how == "cookie of another":
-        spoil.row(where, _cookie(4), b"b")
-    elif how == "same cookie twice":
-        row = bench.state.get(where, b"eg")
-        spoil.row(where, b"eg", row[:9] + (3).to_bytes(8, "big"))
-    elif how == "above the counter":
-        spoil.header(where, next_cookie=4)
-    elif how == "out of bounds":
-        row = bench.state.get(where, b"eg")
-        spoil.row(where, b"eg", row[:9] + b"\xff" * 8)
-        spoil.row(where, _cookie(4), None)
-        spoil.row(where, b"k" + b"\xff" * 8, b"g")
-    elif how == "below the first":
-        row = bench.state.get(where, b"eg")
-        spoil.row(where, b"eg", row[:9] + (1).to_bytes(8, "big"))
-        spoil.row(where, _cookie(4), None)
-        spoil.row(where, _cookie(1), b"g")
-    elif how == "no index":
-        for number in (3, 4, 5):
-            spoil.row(where, _cookie(number), None)
-    else:
-        spoil.header(where, entries=77)
-
-
 @pytest.mark.parametrize(
     "how",
     [
@@ -155,7 +119,7 @@ async def _spoil_index(bench: Bench, where: int, how: str) -> None:
     ],
 )
 async def test_a_broken_index(bench: Bench, tree: dict[str, int], how: str) -> None:
-    await _spoil_index(bench, tree["a"], how)
+    await spoil_index(bench, tree["a"], how)
     assert await bench.found() == [("directory-index", "/a")]
     await bench.mended()
     assert sorted(await bench.names(tree["a"])) == [b"b", b"g", b"h"]
@@ -165,7 +129,7 @@ async def test_a_broken_index(bench: Bench, tree: dict[str, int], how: str) -> N
 async def test_an_entry_keeps_its_place_where_it_can(bench: Bench, tree: dict[str, int]) -> None:
     """A listing that is under way goes on."""
     before = await bench.service.readdir(ROOT_USER, tree["a"], 0, b"", 1 << 16)
-    bench.spoil.row(tree["a"], _cookie(4), None)
+    bench.spoil.row(tree["a"], cookie_key(4), None)
     await bench.mended()
     after = await bench.service.readdir(ROOT_USER, tree["a"], 0, b"", 1 << 16)
     assert after.entries == before.entries
@@ -367,7 +331,7 @@ async def test_everything_at_once(bench: Bench, tree: dict[str, int]) -> None:
     bench.spoil.attribute(tree["f"], "nlink", 9)
     bench.spoil.drop(tree["b"], b"n4")
     bench.spoil.header(tree["b"], entries=1)
-    bench.spoil.row(tree["a"], _cookie(4), None)
+    bench.spoil.row(tree["a"], cookie_key(4), None)
     kinds = [kind for kind, _ in await bench.found()]
     assert kinds == sorted(
         [

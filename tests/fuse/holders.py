@@ -13,21 +13,13 @@ from pathlib import Path
 from qunfs import cluster, mounts, processes
 from qunfs.fuse_client.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
-from tests.support.programs import QUNFS, eventually, stopped
+from tests.support.programs import eventually, said, stopped
 
 PATIENCE_S = 120.0
 HANG_S = 900.0
 ASKING = "attr_timeout=0,entry_timeout=0"
 
 _numbers = count()
-
-
-def qunfs(*words: str | Path, code: int = 0) -> str:
-    """What a command says, which must end with this exit code."""
-    command = [*QUNFS, *map(str, words)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-    assert ended.returncode == code, ended.stdout + ended.stderr
-    return ended.stdout + ended.stderr
 
 
 def fsync(path: Path) -> None:
@@ -82,9 +74,9 @@ class Mount:
         assert "Traceback" not in self.log.read_text()
 
     def umount(self, code: int = 0) -> str:
-        said = qunfs("umount", self.path, code=code)
+        told = said("umount", self.path, code=code)
         self.process.wait(PATIENCE_S)
-        return said
+        return told
 
     def gathers(self) -> bool:
         """Whether a change of a new file goes through the journal, which takes a lease."""
@@ -148,11 +140,11 @@ def running_site(clients: int) -> Iterator[Site]:
     with contextlib.ExitStack() as endings:
         base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
         base.chmod(0o755)
-        qunfs("init", base / "c", "-b", "1", "--clients", str(clients))
+        said("init", base / "c", "-b", "1", "--clients", str(clients))
         site = Site(cluster.load(base / "c"), endings)
         endings.callback(processes.stop, site.cluster, range(site.cluster.n))
         watchdog = threading.Timer(HANG_S, lambda: [mount.process.kill() for mount in site.mounts])
         watchdog.start()
         endings.callback(watchdog.cancel)
-        qunfs("up", base / "c", "--durability", "async")
+        said("up", base / "c", "--durability", "async")
         yield site

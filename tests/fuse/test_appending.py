@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.fuse.conftest import in_child
-from tests.fuse.test_unreported import crash
+from tests.fuse.crashes import crash
 
 
 def append(path: Path, *pieces: bytes) -> None:

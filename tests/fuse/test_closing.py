@@ -15,7 +15,7 @@ from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage
-from tests.fuse.test_killed_truncations import FIELDS
+from tests.fuse.samples import FIELDS
 
 USER = SimpleNamespace(uid=1000, gid=1000, pid=0)
 

@@ -9,7 +9,7 @@ import pytest
 
 from qunfs.fuse_client.contents import read_all
 from tests.fuse.conftest import refused
-from tests.fuse.test_unreported import content_file
+from tests.fuse.crashes import content_file
 
 
 @pytest.mark.parametrize("left", [0, 4])

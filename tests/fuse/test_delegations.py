@@ -16,8 +16,8 @@ from qunfs.driver.wall_clock import WALL
 from tests.fuse.conftest import as_user, refused
 from tests.fuse.holders import ASKING, fsync, names, running_site
 from tests.fuse.lingering import AGO_MAX
-from tests.fuse.test_many_mounts import at_once
 from tests.support.programs import eventually, stopped
+from tests.support.threads import at_once
 
 HERE = "queries answered here"
 TIME_NS = 1_000_000_000_123_456_789

@@ -4,26 +4,15 @@ happens, and what needs no contents goes on."""
 import errno
 import os
 import subprocess
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import suppress
 
 import pytest
 
 from tests.fuse.conftest import refused
+from tests.fuse.disks import disk, switch_of
 
 KIB = 1024
 BLOCK = 64 * KIB
-
-
-@contextmanager
-def disk(path, *options):
-    """A small disk of its own."""
-    path.mkdir()
-    subprocess.run(["mount", *options, path], check=True)
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "-l", path], check=True)
 
 
 @pytest.fixture
@@ -156,12 +145,6 @@ def test_no_inodes_left(mounter, namespace, tmp_path):
         assert (m / "0").read_bytes() == b"others can be written"
         assert mount.unmount() == 0
         assert "Traceback" not in mount.text()
-
-
-def switch_of(image: Path) -> Path:
-    """Where to write to have an ext4 file system find itself damaged, and by errors=remount-ro become read-only."""
-    loop = subprocess.run(["losetup", "-j", image], capture_output=True, text=True, check=True).stdout.split(":")[0]
-    return Path("/sys/fs/ext4", loop.removeprefix("/dev/"), "trigger_fs_error")
 
 
 def append(path, data):

@@ -10,8 +10,8 @@ import pytest
 
 from qunfs.fuse_client.journal import NAME, JournalFile
 from qunfs.protocol.model.errors import LocalError
+from tests.fuse.samples import SEALED
 
-SEALED = Path(__file__).with_name("journal-040ff6c-sealed").read_bytes()
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
 METHODS = ["dir.create", "attr.setattr", "dir.rename", "dir.symlink", "dir.mkdir", "dir.rmdir"]
 OF_THIS_BOOT = b"qunfs mount journal 1 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()

@@ -20,8 +20,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import Mount, Mounter
+from tests.fuse.crashes import content_file, crash
 from tests.fuse.namespace import Namespace, new_core
-from tests.fuse.test_unreported import content_file, crash
+from tests.fuse.samples import FIELDS
 
 OLD = b"0123456789"
 PATIENCE_S = 60.0
@@ -141,9 +142,6 @@ class Machine:
     def cut(self) -> bool:
         (path,) = (path for path in (self.folder / "data").rglob("*") if path.is_file())
         return is_cut(path.stat())
-
-
-FIELDS = ("update_atime", "update_mtime", "update_ctime", "update_mode", "update_uid", "update_gid", "update_size")
 
 
 @pytest.fixture

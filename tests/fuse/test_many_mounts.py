@@ -9,12 +9,10 @@ import ctypes
 import errno
 import os
 import random
-import subprocess
-import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
@@ -22,6 +20,8 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster, mounts, processes
+from tests.support.programs import done
+from tests.support.threads import at_once
 
 CLIENTS = 3
 PATIENCE_S = 120.0
@@ -42,31 +42,25 @@ FROM_THE_KERNEL = ("ENOTEMPTY", "ESTALE", "ELOOP")
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def qunfs(*words: str | Path) -> None:
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
-    ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-    assert ended.returncode == 0, ended.stderr
-
-
 @pytest.fixture(scope="module")
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Path]]:
     """The mount points of three clients."""
     base = tmp_path_factory.mktemp("many")
-    qunfs("init", base / "c", "-b", "1", "--clients", str(CLIENTS))
+    done("init", base / "c", "-b", "1", "--clients", str(CLIENTS))
     made, mountpoints = cluster.load(base / "c"), []
     try:
-        qunfs("up", base / "c", "--durability", "async")
+        done("up", base / "c", "--durability", "async")
         for client in made.clients:
             mountpoint = base / client.name
             mountpoint.mkdir()
-            qunfs("mount", base / "c", mountpoint, "--client", client.name, "-o", "attr_timeout=0,entry_timeout=0")
+            done("mount", base / "c", mountpoint, "--client", client.name, "-o", "attr_timeout=0,entry_timeout=0")
             mountpoints.append(mountpoint)
         yield mountpoints
         for log in (base / "c" / "log").glob("mount-*"):
             assert "Traceback" not in log.read_text()
     finally:
         for mountpoint in mountpoints:
-            qunfs("umount", "-z", mountpoint)
+            done("umount", "-z", mountpoint)
         processes.stop(made, range(made.n))
 
 
@@ -79,21 +73,6 @@ def places(three: list[Path], request: pytest.FixtureRequest) -> Iterator[list[P
     (three[0] / request.node.name).mkdir()
     yield [mountpoint / request.node.name for mountpoint in three]
     watchdog.cancel()
-
-
-def at_once(bodies: list[Callable[[], object]]) -> list[object]:
-    """Start all at the same moment; what each gives, or the errno that it fails with."""
-    start = threading.Barrier(len(bodies))
-
-    def run(body: Callable[[], object]) -> object:
-        start.wait()
-        try:
-            return body()
-        except OSError as error:
-            return errno.errorcode[error.errno or 0]
-
-    with ThreadPoolExecutor(len(bodies)) as pool:
-        return list(pool.map(run, bodies))
 
 
 def test_exclusive_creation_has_one_winner(places: list[Path]) -> None:

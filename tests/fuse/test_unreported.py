@@ -1,15 +1,13 @@
 """Writes that the attribute object was not told of when the mount's process ended: the next mount finds them all."""
 
-import contextlib
 import os
-import subprocess
 import threading
 import time
 
 import pytest
 
 from qunfs.fuse_client.contents import is_marked
-from tests.fuse.conftest import Mount
+from tests.fuse.crashes import close, content_file, crash
 
 SET_NS = 2
 """The mtime of each file before it is written again."""
@@ -78,27 +76,6 @@ WRITES = {
     cut_and_append: b"01XXX",
     report_and_overwrite: b"0123456X89",
 }
-
-
-def close(fd: int) -> None:
-    with contextlib.suppress(OSError):
-        os.close(fd)
-
-
-def crash(mount: Mount, *fds: int, closing: threading.Thread | None = None) -> None:
-    """The mount's process is killed."""
-    mount.process.kill()
-    mount.wait()
-    if closing is not None:
-        closing.join()
-    for fd in fds:
-        close(fd)
-    subprocess.run(["fusermount3", "-u", mount.path], check=True)
-
-
-def content_file(mount: Mount):
-    (path,) = mount.content_files()
-    return path
 
 
 def test_every_write_is_recorded_by_the_next_mount(mounter, namespace):

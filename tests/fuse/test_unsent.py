@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.fuse.conftest import refused
-from tests.fuse.holders import ASKING, fsync, names, qunfs, running_site
-from tests.fuse.test_full_disk import disk, switch_of
-from tests.fuse.test_journal import SEALED
-from tests.support.programs import eventually, stopped
+from tests.fuse.disks import disk, switch_of
+from tests.fuse.holders import ASKING, fsync, names, running_site
+from tests.fuse.samples import SEALED
+from tests.support.programs import eventually, said, stopped
 
 
 @pytest.fixture(scope="module")
@@ -71,7 +71,7 @@ def test_a_killed_mount_loses_nothing_and_leaves_nothing(site, holder, other):
     (here / "linked").unlink()
     holder.kill()
     assert holder.unsent()
-    assert "has not sent" in qunfs("fsck", site.cluster.directory, "--client", holder.client, "--repair")
+    assert "has not sent" in said("fsck", site.cluster.directory, "--client", holder.client, "--repair")
     holder.start()
     assert names(other.view(here)) == ["cut", "link", "replaced"]
     assert texts(here) == {"cut": "new", "replaced": "new", "link": "old linked"}
@@ -83,9 +83,9 @@ def test_the_user_hears_of_what_a_killed_mount_has_left(site, holder, other):
     (holder.delegated() / "d").mkdir()
     holder.kill(detach=False)
     assert "1 unsent update" in holder.umount(code=1)
-    assert "1 unsent update" in qunfs("status", site.cluster.directory)
+    assert "1 unsent update" in said("status", site.cluster.directory)
     as_another = ["--client", other.client, "--contents", holder.contents]
-    assert "as the client that used it" in qunfs("mount", site.cluster.directory, holder.path, *as_another, code=1)
+    assert "as the client that used it" in said("mount", site.cluster.directory, holder.path, *as_another, code=1)
     assert holder.unsent() == 1
 
 
@@ -93,9 +93,9 @@ def test_umount_without_replicas_says_what_is_unsent(site, holder, other):
     here = holder.delegated()
     (here / "f").write_text("12345")
     with site.without_quorum():
-        said = holder.umount(code=1)
-    assert "2 unsent updates" in said
-    assert str(holder.contents) in said
+        told = holder.umount(code=1)
+    assert "2 unsent updates" in told
+    assert str(holder.contents) in told
     assert holder.journal.read_bytes().startswith(b"qunfs mount journal 1 sealed\n")
     holder.start()
     fsync(here)
@@ -178,7 +178,7 @@ def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
     fsync(here)
     assert other.view(here / "saved").stat().st_size == len("old removed and more")
     eventually(lambda: holder.counter("updates refused") >= 2)
-    assert "refused" in qunfs("status", site.cluster.directory)
+    assert "refused" in said("status", site.cluster.directory)
 
 
 def test_a_full_contents_disk_stops_no_names(site, other, tmp_path):
@@ -222,8 +222,8 @@ def test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent(site, other, 
 def test_fsck_and_dump_take_nothing_from_a_holder(site, holder, tmp_path):
     here = filled(holder, "sent-before-the-dump")
     (here / "unsent-at-the-dump").mkdir()
-    qunfs("fsck", site.cluster.directory, "--client", holder.client)
-    qunfs("dump", site.cluster.directory, tmp_path / "dump")
+    said("fsck", site.cluster.directory, "--client", holder.client)
+    said("dump", site.cluster.directory, tmp_path / "dump")
     assert "sent-before-the-dump" in (tmp_path / "dump").read_text()
     assert "unsent-at-the-dump" not in (tmp_path / "dump").read_text()
     assert holder.unsent() == 1

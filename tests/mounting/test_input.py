@@ -19,7 +19,7 @@ from qunfs.cli.outline import outline
 from qunfs.cluster import Cluster, changing, tables
 from qunfs.cluster.file import text_of
 from qunfs.protocol.model.errors import LocalError
-from tests.support.programs import QUNFS
+from tests.support.programs import QUNFS, qunfs
 
 SAVED = {
     **{name: lambda text, name=name: f"# Jörg\n{text}".encode(name) for name in ("utf-8-sig", "utf-16-be", "cp1252")},
@@ -50,12 +50,6 @@ def loaded(directory: Path, saved: bytes) -> Cluster:
     return cluster.load(directory)
 
 
-def qunfs(*words: object, stdout: object = subprocess.PIPE) -> subprocess.CompletedProcess:
-    command = [*QUNFS, *words]
-    environment = os.environ | {"PYTHONUNBUFFERED": ""}
-    return subprocess.run(command, stdout=stdout, stderr=subprocess.PIPE, env=environment, timeout=120)
-
-
 @pytest.mark.parametrize("way", SAVED)
 def test_it_is_the_same_cluster_however_it_was_saved(made: Cluster, tmp_path: Path, way: str, warned: list) -> None:
     assert loaded(tmp_path, SAVED[way](text_of(made))) == replace(made, directory=tmp_path)
@@ -74,7 +68,7 @@ def test_a_file_in_utf_16_can_be_changed(made: Cluster, tmp_path: Path, warned: 
 def test_unknown_keys_load_and_are_named_once(made: Cluster, tmp_path: Path) -> None:
     text = f'Version = "spring"\n{text_of(made)}qouta_bytes = 5\n"\\u001b[2J" = 1\n'
     assert loaded(tmp_path, text.encode()) == replace(made, directory=tmp_path)
-    done = qunfs("down", tmp_path)
+    done = qunfs("down", tmp_path, text=False)
     said = b"cluster.toml: unknown key 'qouta_bytes' in client[0] has no effect; the nearest known one is quota_bytes"
     assert (done.returncode, done.stderr.count(said)) == (0, 1)
     assert b"\x1b" not in done.stderr
@@ -125,7 +119,8 @@ def test_a_closed_pipe_is_met_with_silence_and_a_full_disk_with_a_line() -> None
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as closed, open("/dev/full", "wb") as full:
-        ended = [qunfs("--version", stdout=stream) for stream in (closed, full)]
+        buffered = os.environ | {"PYTHONUNBUFFERED": ""}
+        ended = [qunfs("--version", stdout=stream, text=False, env=buffered) for stream in (closed, full)]
     assert [(done.returncode, done.stderr) for done in ended] == [
         (1, b""),
         (1, b"qunfs: standard output: No space left on device; make room there\n"),

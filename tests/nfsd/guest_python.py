@@ -35,6 +35,8 @@ def pack_posix_suite(folder: Path) -> str:
     (folder / "tests/fuse").mkdir()
     shutil.copy(_TESTS / "fuse/conftest.py", folder / "tests/fuse")
     (folder / "tests/fuse/namespace.py").write_text("class Namespace: ...")  # unused, and would import all of qunfs
+    (folder / "tests/support").mkdir()
+    shutil.copy(_TESTS / "support/programs.py", folder / "tests/support")
     (folder / "pytest.ini").touch()
     environment = f"env -i PATH=/usr/bin PYTHONPATH={folder} QUNFS_POSIX_NFS=/mnt"
     plain = "-q --tb=native --capture=no -p no:cacheprovider -p no:logging"  # the rest costs more than the tests

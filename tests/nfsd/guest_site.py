@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs import cluster, mounts, processes
-from tests.apps.mounting import PATIENCE_S, REPOSITORY, qunfs
+from tests.apps.mounting import PATIENCE_S, REPOSITORY
+from tests.support.programs import done
 
 LIAR: Final = 1
 
@@ -101,7 +102,7 @@ class Site:
     def heal(self) -> None:
         """All replicas run, and are honest."""
         processes.stop(self.cluster, [LIAR])
-        qunfs("up", self.cluster.directory)
+        done("up", self.cluster.directory)
 
     @contextmanager
     def fuse_mount(self) -> Iterator[Path]:
@@ -110,11 +111,11 @@ class Site:
         mountpoint.mkdir(exist_ok=True)
         self.server.stop()
         try:
-            qunfs("mount", self.cluster.directory, mountpoint, *self._contents)
+            done("mount", self.cluster.directory, mountpoint, *self._contents)
             try:
                 yield mountpoint
             finally:
-                qunfs("umount", mountpoint)
+                done("umount", mountpoint)
         finally:
             self.restart()
 
@@ -132,9 +133,9 @@ class Site:
 @contextmanager
 def serving(base: Path, *, faulty: int = 1, durability: str = "sync") -> Iterator[Site]:
     """A new site that bears ``faulty`` replicas, of which one may lie.  It is checked at the end."""
-    qunfs("init", base / "c", "-b", "1", "-t", str(faulty))
+    done("init", base / "c", "-b", "1", "-t", str(faulty))
     try:
-        qunfs("up", base / "c", "--durability", durability)
+        done("up", base / "c", "--durability", durability)
         site = Site(base)
         try:
             yield site
@@ -143,4 +144,4 @@ def serving(base: Path, *, faulty: int = 1, durability: str = "sync") -> Iterato
             for server in site.started:
                 server.kill()
     finally:
-        qunfs("down", base / "c")
+        done("down", base / "c")

@@ -20,6 +20,8 @@ from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.server import NfsServer
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Credentials
 from tests.nfsd.caller import Caller
 from tests.nfsd.rfc1813 import FIFO, FILE_SYNC, GUARDED
@@ -166,3 +168,7 @@ def arguments_for(where, file, symlink):
 WITH_HANDLES = list(arguments_for(b"", b"", b""))
 NAMING = ["create", "mkdir", "symlink", "mknod", "remove", "rmdir", "rename", "link"]
 CHANGING = [*NAMING, "setattr", "write", "commit"]
+
+
+def rows_of(state, directory=ROOT):
+    return list(state.views((directory,))[directory].scan(RECEIPTS_ROW, AFTER_RECEIPT_ROWS))

@@ -8,8 +8,7 @@ from qunfs.nfsd.locks.table import Host, Quota
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from tests.nfsd.caller import ok
-from tests.nfsd.in_process import site
-from tests.nfsd.test_receipts import rows_of
+from tests.nfsd.in_process import rows_of, site
 
 __all__ = ["site"]
 

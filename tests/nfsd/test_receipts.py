@@ -7,12 +7,12 @@ import msgpack
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import receipts
 from qunfs.objects.ids import ROOT
-from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Code
 from tests.delegation import calls
 from tests.delegation.stage import Stage
 from tests.dump.conftest import bench, dump, load, new_core, tree_of
 from tests.nfs.conftest import ALICE, BOB
+from tests.nfsd.in_process import rows_of
 from tests.objects.outcomes import Tree
 
 __all__ = ["bench"]
@@ -23,10 +23,6 @@ SECOND = 10**9
 
 def tagged(bench, number):
     return bench.service.with_receipt(number.to_bytes(16), bench.state.now)
-
-
-def rows_of(state, directory=ROOT):
-    return list(state.views((directory,))[directory].scan(RECEIPTS_ROW, AFTER_RECEIPT_ROWS))
 
 
 async def rename_on(bench, number):

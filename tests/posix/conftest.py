@@ -7,8 +7,6 @@ With QUNFS_POSIX_NFS=DIRECTORY they run once instead, there, and expect what NFS
 import os
 import shutil
 import signal
-import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -20,20 +18,13 @@ import pytest
 
 from tests.posix.differences import DIFFERENCES
 from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
+from tests.support.programs import done
 
 HERE: Final = Path(__file__).parent
 PLAIN, MOUNT, REPLICATED, NFS = "plain", "mount", "replicated", "nfs"
 NFS_DIRECTORY: Final = os.environ.get("QUNFS_POSIX_NFS")
-START_S: Final = 120
 
 _numbers: Final = count()
-
-
-def qunfs(*words: str | Path) -> None:
-    """Run a command that must succeed."""
-    command = [sys.executable, "-m", "qunfs.cli.main", *map(str, words)]
-    ended = subprocess.run(command, cwd=HERE.parents[1], capture_output=True, text=True, check=False, timeout=START_S)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
 
 
 @pytest.fixture(scope="session")
@@ -62,16 +53,16 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
         yield where
         return
     cluster = base / f"cluster{number}"
-    qunfs("init", cluster, "-b", "1", *["--contents", "replicated"] * (request.param == REPLICATED))
+    done("init", cluster, "-b", "1", *["--contents", "replicated"] * (request.param == REPLICATED))
     try:
-        qunfs("up", cluster, "--durability", "async")
-        qunfs("mount", cluster, where)
+        done("up", cluster, "--durability", "async")
+        done("mount", cluster, where)
         try:
             yield where
         finally:
-            qunfs("umount", where, "-z")
+            done("umount", where, "-z")
     finally:
-        qunfs("down", cluster)
+        done("down", cluster)
     said = "".join(log.read_text() for log in (cluster / "log").glob("mount-*.log"))
     assert "Traceback" not in said, said
 

@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+import shutil
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +16,31 @@ QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 PATIENCE_S = 240.0
 
 needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs FUSE")
+
+
+def needs(*programs: str) -> pytest.MarkDecorator:
+    missing = [program for program in programs if shutil.which(program) is None]
+    return pytest.mark.skipif(bool(missing), reason=f"needs {', '.join(missing)}: run scripts/setup --for-tests")
+
+
+def qunfs(*words: object, **options: Any) -> subprocess.CompletedProcess[str]:
+    """Run a command, however it ends.  ``options`` are those of subprocess.run."""
+    usual = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "timeout": PATIENCE_S}
+    return subprocess.run([*QUNFS, *map(str, words)], check=False, **(usual | options))
+
+
+def done(*words: object) -> str:
+    """The standard output of a command that must succeed."""
+    ended = qunfs(*words)
+    assert ended.returncode == 0, f"{words}: {ended.stdout}{ended.stderr}"
+    return ended.stdout
+
+
+def said(*words: object, code: int = 0) -> str:
+    """Both outputs of a command that must end with this exit code."""
+    ended = qunfs(*words)
+    assert ended.returncode == code, f"{words}: {ended.stdout}{ended.stderr}"
+    return ended.stdout + ended.stderr
 
 
 def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:

@@ -1,6 +1,7 @@
 """A running cluster with replicated contents, used without a mount."""
 
 import json
+import os
 import secrets
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -15,6 +16,7 @@ from qunfs.bench.lying_blocks import lying
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Vault
 from qunfs.cli.contents_work import surveying
 from qunfs.cli.program import program
@@ -25,6 +27,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
+from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.survey import Survey
 
 
@@ -85,7 +88,8 @@ class User:
             await self.empty_server(server)
 
 
-def qunfs(*words: object, code: int = 0) -> str:
+def said_here(*words: object, code: int = 0) -> str:
+    """What a command says that runs in this process."""
     line = list(map(str, words))
     result = CliRunner().invoke(program(line), line, catch_exceptions=False)
     assert result.exit_code == code, result.output
@@ -108,7 +112,7 @@ class House:
         return trio.run(run)
 
     def text(self, command: str, *more: object, code: int = 0) -> str:
-        return qunfs(*command.split(), self.cluster.directory, *more, code=code)
+        return said_here(*command.split(), self.cluster.directory, *more, code=code)
 
     def json(self, command: str, *more: object, code: int = 0) -> Any:
         return json.loads(self.text(command, *more, "--json", code=code))
@@ -127,3 +131,13 @@ class House:
 
 def total(report: Any, figure: str) -> int:
     return sum(server[figure] for server in report["servers"])
+
+
+DATA = os.urandom(2 * BLOCK_BYTES + 5)
+
+
+AT_ONCE = ("--grace", "0", "--nobody-writes")
+
+
+async def deleted(user: User, grace_ns: int = 1) -> int:
+    return sum(swept.deleted for swept in (await collect(user.survey, grace_ns)).servers)

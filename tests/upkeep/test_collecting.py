@@ -1,5 +1,4 @@
 import errno
-import os
 
 import pytest
 import trio
@@ -7,7 +6,6 @@ import trio
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient, Listed
 from qunfs.blocks.draft import Version
-from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Batch
 from qunfs.cli.contents import SAFE_GRACE_S
 from qunfs.driver.client import QuClient
@@ -18,16 +16,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.upkeep import holders
-from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.survey import Survey
-from tests.upkeep.house import House, User, total
-
-DATA = os.urandom(2 * BLOCK_BYTES + 5)
-AT_ONCE = ("--grace", "0", "--nobody-writes")
-
-
-async def deleted(user: User, grace_ns: int = 1) -> int:
-    return sum(swept.deleted for swept in (await collect(user.survey, grace_ns)).servers)
+from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
 
 def test_garbage_goes_after_the_grace_and_nothing_else_does(house: House) -> None:

@@ -28,8 +28,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from qunfs.upkeep.holders import PATIENCE_S, Holders
 from tests.blocks.small_disk import run_on_a_small_disk
-from tests.upkeep.house import House, User, total
-from tests.upkeep.test_collecting import AT_ONCE, DATA, deleted
+from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
 
 def cut_off(core: QuClient, servers: list[int]) -> None:

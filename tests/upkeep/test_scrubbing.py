@@ -7,7 +7,7 @@ from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.placing import preference
-from tests.upkeep.house import House, User, qunfs, total
+from tests.upkeep.house import House, User, said_here, total
 
 DATA = os.urandom(3 * BLOCK_BYTES)
 
@@ -67,8 +67,8 @@ def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: House, t
     assert house.cluster.key_fingerprint.hex() in (tmp_path / "dump").read_text()
     with temporary_replicas(0, "async") as system:
         where = system.cluster.directory
-        assert "--key" in qunfs("load", tmp_path / "dump", where)
-        qunfs("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
+        assert "--key" in said_here("load", tmp_path / "dump", where)
+        said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
         new = House(cluster.load(where))
         assert new.json("contents scrub", "--quick", "--from", house.cluster.directory)["mended"] == 4
         assert (new.do(User.read, b"file"), new.do(User.read, b"zeros")) == (DATA, bytes(9))

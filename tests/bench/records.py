@@ -1,0 +1,20 @@
+"""Made-up results of benchmarks."""
+
+from typing import Any
+
+from qunfs.bench.measuring.document import CONFIGURATION, MEASURED
+
+
+def record(workload: str, b: int | None = 1, ops_per_s: float = 100.0, **more: Any) -> dict[str, Any]:
+    run = {
+        **dict.fromkeys(MEASURED, 1.0), "ops_per_s": ops_per_s, "disturbed": False,
+        "latency_us": {"p50": 1e6 / ops_per_s, "mean": 1e6 / ops_per_s}, "server_cpu_us_per_request": {"max": 20.0},
+        "projected_ops_per_s": 2 * ops_per_s,
+    }  # fmt: skip
+    normal = {**dict.fromkeys(CONFIGURATION), "workload": workload, "operation": "increment", "variant": "normal"}
+    runs = [run, {**run, "ops_per_s": 1.2 * ops_per_s}]
+    return {**normal, "b": b, "clients": 1, "durability": "async", **run, "repeat": 2, "runs": runs, **more}
+
+
+def part(operation: str, **more: Any) -> dict[str, Any]:
+    return {**record("part"), "operation": operation, **more}
