@@ -112,6 +112,15 @@ def that_lost_data(loaded: "Cluster", empty: Sequence[int]) -> list[int]:
     return lost
 
 
+def require_redundancy(loaded: "Cluster", server: int) -> None:
+    """Raises LocalError when a server that begins anew would have nobody to learn from, however well the others are."""
+    if not loaded.quorums.contains_quorum(mask_of([one for one in range(loaded.n) if one != server])):
+        raise LocalError(
+            f"server {server} cannot begin anew: the cluster has no server to spare (t = 0), so all files would be "
+            "lost; move its data, or make a new cluster and load a dump into it"
+        )
+
+
 def require_spare(loaded: "Cluster", fresh: Sequence[int], others: Sequence[int]) -> None:
     """Raises LocalError when some cannot begin anew as long as others are not whole."""
     everybody = (1 << loaded.n) - 1

@@ -57,6 +57,7 @@ def rebuild(
     Exit codes: 0 it knows everything, 1 it does not (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster, processes
+    from qunfs.cli.learners import require_redundancy
     from qunfs.cli.up import start
 
     loaded = cluster.load(directory)
@@ -66,6 +67,7 @@ def rebuild(
     if from_nothing:
         if not loaded.is_here(server):
             raise LocalError(f"server {server} is not this machine's: use the same command where it is")
+        require_redundancy(loaded, server)
         if not force:
             _require_that_others_are_well(loaded, server, client, has_keys)
         _forget(loaded, server)

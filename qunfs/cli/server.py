@@ -128,26 +128,27 @@ def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None
 def _require_that_it_can_learn(loaded: "Cluster", server: int, force: bool) -> None:
     """Raises LocalError when too few others may have data, also while they are stopped."""
     from qunfs.cli.asking import ask
-    from qunfs.cli.learners import has_data, is_whole, servers
+    from qunfs.cli.learners import has_data, is_whole, require_redundancy, servers
+    from qunfs.cluster.model import is_loopback
     from qunfs.protocol.model.quorum import mask_of
 
-    everybody = range(loaded.n)
-    answers = [None] * loaded.n if force else ask(loaded, None)
+    require_redundancy(loaded, server)
+    if force:
+        return
+    everybody, answers = range(loaded.n), ask(loaded, None)
     empty = [one for one in everybody if loaded.is_here(one) and not has_data(loaded, one) and answers[one] is None]
     if len(empty) == loaded.n:
-        return  # there is nothing to learn
+        if all(is_loopback(one.host) for one in loaded.servers):
+            return  # it has never run, so there is nothing to learn
+        empty = []  # these folders may be what qunfs init has left here of servers that run elsewhere
     others = [one for one in everybody if one != server]
-    cannot = f"a new server {server} could not learn what the old one has"
-    if not loaded.quorums.contains_quorum(mask_of(others)):
-        raise LocalError(
-            f"{cannot}: the cluster has no server to spare (t = 0); move its data, or load a dump into a new cluster"
-        )
     unsure = [one for one in others if one in empty or (loaded.servers[one].replacement and not is_whole(answers[one]))]
-    if not force and not loaded.quorums.contains_quorum(mask_of(others) & ~mask_of(unsure)):
+    if not loaded.quorums.contains_quorum(mask_of(others) & ~mask_of(unsure)):
         where = shlex.quote(str(loaded.directory))
         raise LocalError(
-            f"{cannot}: {servers(unsure)} may have no data. After a replacement, run: qunfs up {where} && "
-            f"qunfs rebuild {where} --server {unsure[0]}; if more disks are lost than t, bring the data back"
+            f"a new server {server} could not learn what the old one has: {servers(unsure)} may have no data. After a "
+            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
+            "than t, bring the data back"
         )
 
 

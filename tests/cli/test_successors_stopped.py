@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.cli.rebuild import rebuild
 from qunfs.cli.server import replace
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import done
@@ -41,3 +42,30 @@ def test_any_number_are_replaced_before_the_first_start(tmp_path: Path) -> None:
     for server in "01":
         replace(str(tmp_path / "c"), server)
     assert cluster.load(tmp_path / "c").version == 3
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_the_only_server_is_not_replaced_where_its_folder_is_unused(tmp_path: Path, force: bool) -> None:
+    """It may run elsewhere, from a bundle."""
+    directory = cluster.create(tmp_path / "c", b=0).directory
+    with pytest.raises(LocalError, match=r"no server to spare.*load a dump"):
+        replace(str(directory), "0", force=force)
+    assert cluster.load(directory).version == 1
+
+
+def test_unused_folders_of_named_hosts_do_not_say_that_nobody_has_data(tmp_path: Path) -> None:
+    """Else all could be replaced, one after the other.  ``127.1`` counts as a name, and calls to it stay here."""
+    addresses = [("127.1", server.port) for server in cluster.create(tmp_path / "free").servers]
+    directory = cluster.create(tmp_path / "c", addresses=addresses).directory
+    replace(str(directory), "0")
+    with pytest.raises(LocalError, match="server 0 may have no data"):
+        replace(str(directory), "1")
+    assert cluster.load(directory).version == 2
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_the_only_server_is_not_rebuilt_from_nothing(tmp_path: Path, force: bool) -> None:
+    directory = Path(_stopped(tmp_path / "c", 0))
+    with pytest.raises(LocalError, match="no server to spare"):
+        rebuild(directory, 0, from_nothing=True, force=force)
+    assert (cluster.load(directory).data_directory(0) / "data.mdb").exists()

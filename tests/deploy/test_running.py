@@ -52,11 +52,11 @@ def test_a_server_behind_nat_starts_with_listen(site: Site) -> None:
 
 
 def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(site: Site) -> None:
-    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0; rm -r /srv/c/clients")
+    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 -t 1; rm -r /srv/c/clients")
     site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system")
     for command in ("up /srv/c", "rebuild /srv/c --server 0 --from-nothing --force"):
         assert "systemd starts qunfs-server@0" in site.run("admin", f"qunfs {command}")
         assert site.run("admin", "find /srv/c ! -user daemon") == ""
     assert site.run("admin", "cp -a /srv/c /srv/copy; qunfs down /srv/copy") == "0 replicas stopped\n"
-    assert site.run("admin", "test -d /srv/c/servers/0/data.old1; qunfs down /srv/c") == "1 replica stopped\n"
+    assert site.run("admin", "test -d /srv/c/servers/0/data.old1; qunfs down /srv/c") == "4 replicas stopped\n"
     assert "replicas run as root" in site.run("admin", "qunfs up /srv/copy")
