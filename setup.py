@@ -1,4 +1,4 @@
-"""What pyproject.toml cannot say: compiled code, manual pages, completion, and the first release's package names."""
+"""What pyproject.toml cannot say: version, compiled code, manual, completion, and the first release's package names."""
 
 import os
 import runpy
@@ -49,6 +49,10 @@ class OldPackages(Command):
         shutil.copy(f"scripts/{FINDER}.py", target)
         (target / f"{FINDER}.pth").write_text(f"import {FINDER}\n")
 
+
+subprocess.run([sys.executable, "scripts/write-version"], check=True)
+# MANIFEST.in names the files.  setuptools-scm asks git for more, and would give up in a repository of another user.
+os.environ["SETUPTOOLS_SCM_IGNORE_DUBIOUS_OWNER"] = "1"
 
 build.sub_commands.append(("build_old_packages", None))
 

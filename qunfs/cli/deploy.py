@@ -2,13 +2,16 @@
 
 from enum import StrEnum
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from qunfs import __version__
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import say
+
+IMAGE: Final = f"qunfs:{__version__.replace('+', '-')}"
+"""A tag may have no plus sign."""
 
 
 class Kind(StrEnum):
@@ -26,7 +29,7 @@ def deploy(
     directory: ClusterDirectory,
     output: Annotated[Path, typer.Option("--output", "-o", metavar="FOLDER", help="Where the files go.")] = Path(),
     client: ClientName = None,
-    image: Annotated[str, typer.Option(metavar="NAME:TAG", help="The containers' image.")] = f"qunfs:{__version__}",
+    image: Annotated[str, typer.Option(metavar="NAME:TAG", help="The containers' image.")] = IMAGE,
     force: Annotated[bool, typer.Option("--force", help="Replace files that are there and differ.")] = False,
 ) -> None:
     """Write files for systemd, containers or monitoring.

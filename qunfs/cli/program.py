@@ -1,5 +1,6 @@
 """The commands of ``qunfs`` and the parser of its command line."""
 
+import sys
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Annotated, Final
@@ -20,13 +21,17 @@ COMMANDS: Final = (
 
 def _version(wanted: bool) -> None:
     if wanted:
-        print(f"qunfs {qunfs.__version__}")
+        from qunfs.cli.formats import formats
+
+        # in one piece, for a reader that goes away after the first line
+        lines = [f"qunfs {qunfs.__version__}", *(f"{what} format: {mark}" for what, mark in formats().items())]
+        sys.stdout.write("\n".join(lines) + "\n")
         raise typer.Exit
 
 
 def top(
     version: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version and exit.")
+        bool, typer.Option("--version", callback=_version, is_eager=True, help="Print version and formats, and exit.")
     ] = False,
 ) -> None:
     """A Byzantine-fault-tolerant file system: replicas keep the names, and the contents if you like.

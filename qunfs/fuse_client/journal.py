@@ -28,9 +28,9 @@ log = logging.getLogger(__name__)
 
 NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
-_FORMAT: Final = _KIND + b"1 "
+FORMAT: Final = _KIND + b"1 "
 _SEALED: Final = b"sealed"
-_UNSYNCED: Final = re.compile(_FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
+_UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
 """The first line after a restart: a power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
@@ -56,10 +56,10 @@ class JournalFile:
             return Backlog(self)
         except OSError as error:
             raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
-        if line.startswith(_KIND) and not line.startswith(_FORMAT):
+        if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
-        self._is_sealed = line == _FORMAT + _SEALED
-        if not self._is_sealed and line != _FORMAT + _boot():
+        self._is_sealed = line == FORMAT + _SEALED
+        if not self._is_sealed and line != FORMAT + _boot():
             if not _UNSYNCED.fullmatch(line):
                 raise self._damaged()
             log.warning("%s is from before the machine restarted: the last changes before that may be lost", self._path)
@@ -103,7 +103,7 @@ class JournalFile:
         try:
             fd = None
             if records:
-                fd = self._replace(_FORMAT + (_SEALED if seal else _boot()) + b"\n", records, seal)
+                fd = self._replace(FORMAT + (_SEALED if seal else _boot()) + b"\n", records, seal)
             elif self._path.exists():
                 self._path.unlink()
             if self._fd is not None:

@@ -20,10 +20,10 @@ from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
 
-_GREETING: Final = b"qunfs 6"
+GREETING: Final = b"qunfs 6"
 """The first frame of the accepting side; the number is the version of everything that follows."""
 
-_LOCAL_GREETING: Final = _GREETING + b" on this machine"
+_LOCAL_GREETING: Final = GREETING + b" on this machine"
 """The same on a Unix socket: who hears it over TLS knows that no other transport has been put between."""
 _PLAIN: Final = b"plain from here on"
 """The last frame that the dialling side of a Unix socket sends through TLS."""
@@ -230,7 +230,7 @@ class Handshake:
         # On a Unix socket one record alone, so that nothing of what is behind it is taken in.
         plaintext = self._channel.open_one_untrusted(received) if self.local else self._channel.open_untrusted(received)
         payloads = self._decoder.feed_untrusted(plaintext)
-        if payloads and payloads[0] != (_LOCAL_GREETING if self.local else _GREETING):
+        if payloads and payloads[0] != (_LOCAL_GREETING if self.local else GREETING):
             raise MalformedMessage(_why_refused(payloads[0]))
         if payloads and self.dialled is not None:
             if self.local:
@@ -276,7 +276,7 @@ class Handshake:
 
     def _greet(self, sock: socket.socket, peer: Peer) -> None:
         welcome = self._owner.may_connect(peer)
-        greeting = _LOCAL_GREETING if self.local else _GREETING
+        greeting = _LOCAL_GREETING if self.local else GREETING
         if not welcome:
             greeting = f"too many connections of {peer}".encode()
         _send(sock, self._channel.seal(frame_header(len(greeting), self._owner.frame_bytes_max) + greeting))
@@ -314,10 +314,10 @@ def _call(address: Address) -> socket.socket:
 
 def _why_refused(greeting: bytes) -> str:
     said = greeting[:200].decode("ascii", "replace")
-    if greeting in (_GREETING, _LOCAL_GREETING):
+    if greeting in (GREETING, _LOCAL_GREETING):
         return "greets as on another transport: something has been put between"
     if greeting.startswith(b"qunfs "):
-        return f"speaks another protocol ({said}; this is {_GREETING.decode()}): run the same release everywhere"
+        return f"speaks another protocol ({said}; this is {GREETING.decode()}): run the same release everywhere"
     return f"refuses us: {said}"
 
 

@@ -26,7 +26,7 @@ from qunfs.protocol.model.errors import StorageError
 JOURNAL_BYTES: Final = 4 << 20
 """Room for some 2,000 updates between two checkpoints."""
 
-_MAGIC: Final = b"qunfs journal 3\n"
+MAGIC: Final = b"qunfs journal 3\n"
 _ANY_MAGIC: Final = b"qunfs journal "
 _HEADER: Final = struct.Struct(">16s16sQI")
 _HEADER_PAGE: Final = 4096
@@ -62,7 +62,7 @@ class Journal:
             magic, identity, size, checksum = _HEADER.unpack_from(page.ljust(_HEADER.size, b"\0"))
             if checksum != zlib.crc32(page[: _HEADER.size - _CHECKSUM.size]) or not magic.startswith(_ANY_MAGIC):
                 raise StorageError(f"{path} is damaged")
-            if magic != _MAGIC:
+            if magic != MAGIC:
                 raise OtherRelease(
                     f"{path} was made by another release of qunfs: go on with that one, or make a new cluster"
                 )
@@ -171,7 +171,7 @@ class Journal:
 
 def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
     """Put an empty log in a place, instead of what may be there.  Raises OSError."""
-    page = _header(_MAGIC, os.urandom(_IDENTITY_BYTES), size)
+    page = _header(MAGIC, os.urandom(_IDENTITY_BYTES), size)
     fresh = path.with_name(path.name + ".new")
     file = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:

@@ -29,6 +29,10 @@ def run(*words: str | Path, cwd: str | Path = "/", code: int = 0, **environment:
     return done.stdout
 
 
+def git(folder: Path, *words: str | Path) -> str:
+    return run("git", "-c", "user.name=a", "-c", "user.email=a@example.org", *words, cwd=folder).strip()
+
+
 def build(kind: str, source: Path, out: Path, **environment: str) -> tuple[Path, str]:
     """Call the backend as pip does, on a machine without a compiler: what it made, and what it said."""
     hook = f"import build_backend; build_backend.build_{kind}({str(out)!r})"
@@ -45,8 +49,8 @@ class Environment:
         self.home, self.python, self.qunfs = home, home / "bin/python", home / "bin/qunfs"
         (self.packages,) = home.glob("lib/*/site-packages")
 
-    def pip(self, *words: str | Path) -> None:
-        run(sys.executable, "-m", "pip", "--python", self.python, *words)
+    def pip(self, *words: str | Path, **environment: str) -> None:
+        run(sys.executable, "-m", "pip", "--python", self.python, *words, **environment)
 
     def borrow(self, requirements: Iterable[str]) -> None:
         """Copy libraries from the tests' environment, with those that they need and no others."""

@@ -11,14 +11,14 @@ from zipfile import ZipFile
 
 import pytest
 
-import qunfs
 from qunfs import native
 from qunfs.bench.system import temporary_directory
-from tests.packaging.environments import Environment, build, run
+from tests.packaging.environments import Environment, build, git, run
 from tests.support.namespaces import with_own_mounts
 
 BUILT = (native.BUILDS / native.digest()).is_dir()
-RELEASE = f"qunfs-{qunfs.__version__}"
+VERSION = "0.1.1.post7+g1a2b3c4"
+RELEASE = f"qunfs-{VERSION}"
 DEMO = ("demo", "--files", "10", "--transactions", "20")
 COUNTER = ("bench", "counter", "-b", "0", "--clients", "1", "--seconds", "1", "--warm-up", "0", "--attempts", "1")
 AS_NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
@@ -48,7 +48,8 @@ def source(place: Path) -> Path:
         shutil.copy(file, checkout)
     (checkout / "qunfs/deploy/new").mkdir(parents=True)
     (checkout / "qunfs/deploy/new/some@.service").touch()
-    run("tar", "xf", build("sdist", checkout, place / "sdist")[0], cwd=place)
+    sdist, _ = build("sdist", checkout, place / "sdist", SETUPTOOLS_SCM_PRETEND_VERSION=VERSION)
+    run("tar", "xf", sdist, cwd=place)
     return place / RELEASE
 
 
@@ -92,6 +93,13 @@ def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: 
     assert {str(file.relative_to(checkout)) for file in files} - names == set()
     tops = {Path(name.partition("/")[0]).stem for name in names}
     assert tops == {"qunfs", "_qunfs_old_packages", RELEASE}
+
+
+def test_the_version_of_the_sdist_is_in_program_manual_and_image_tag(installed: Environment, tmp_path: Path) -> None:
+    assert run(installed.qunfs, "--version").startswith(f"qunfs {VERSION}\n")
+    assert VERSION in (installed.home / "share/man/man1/qunfs.1").read_text()
+    run(installed.qunfs, "init", "c", "-b", "0", "--servers", "qunfs-0:9000", cwd=tmp_path)
+    assert " -t qunfs:0.1.1.post7-g1a2b3c4 " in run(installed.qunfs, "deploy", "kubernetes", "c", cwd=tmp_path)
 
 
 @pytest.mark.skipif(not BUILT, reason="not compiled: run ./scripts/setup")
@@ -178,8 +186,8 @@ def test_a_benchmark_runs_in_another_project(installed: Environment, place: Path
     """Whose modules it must not load, and whose commit is not ours."""
     for name in ("server", "bench", "fuse_client"):
         (place / f"{name}.py").write_text("raise SystemExit('not yours')")
-    run("git", "init", cwd=place)
-    run("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--allow-empty", "-m.", cwd=place)
+    git(place, "init")
+    git(place, "commit", "--allow-empty", "-m.")
     run(installed.qunfs, *COUNTER, "--json", "result.json", cwd=place)
     versions = json.loads((place / "result.json").read_text())["versions"]
     assert (versions["commit"], versions["compiled"]) == ("", BUILT)

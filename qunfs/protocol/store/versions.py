@@ -99,7 +99,7 @@ CACHED_VERSIONS: Final = 400_000
 
 _UNMADE_MAX: Final = 64
 """Cached objects that do not exist yet: one is looked up several times while it is being created."""
-_FORMAT: Final = b"qunfs 4 "
+FORMAT: Final = b"qunfs 4 "
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
 _NOTE: Final = b"n"
@@ -164,7 +164,7 @@ class VersionStore:
                 self._genesis.put(_OBJECT.pack(b"r", obj) + key, value)
         initial = list(self._genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
-        expected = _FORMAT + digest
+        expected = FORMAT + digest
         found = self._rows.get(_META)
         if found is None:
             self._rows.apply([(_META, expected), *initial])
@@ -173,7 +173,7 @@ class VersionStore:
             self._replay()
             self.checkpoint()
             self._rows = rows
-        elif not found.startswith((_FORMAT, RELEASED_FORMAT)):
+        elif not found.startswith((FORMAT, RELEASED_FORMAT)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: go on with that one, or make a new cluster"
             )

@@ -1,0 +1,30 @@
+"""The formats that this program speaks and stores, by the marks that its code writes; docs/upgrade.md has them all."""
+
+from qunfs.block_server import store as blocks
+from qunfs.cluster import file as cluster_file
+from qunfs.dump import lines as dump
+from qunfs.fuse_client import journal as mount_journal
+from qunfs.net import handshake
+from qunfs.nfsd.locks import monitor_list
+from qunfs.protocol.store import migration, versions
+from qunfs.registers import table as registers
+from qunfs.server import journal as replica_log
+
+
+def formats() -> dict[str, str]:
+    """For each thing, its format."""
+    return {
+        "wire": _text(handshake.GREETING),
+        "replica data": f"{_text(versions.FORMAT)} (takes over {_text(migration.RELEASED_FORMAT)})",
+        "replica log": _text(replica_log.MAGIC),
+        "registers": _text(registers.FORMAT),
+        "blocks": blocks.FORMAT,
+        "unsent updates": _text(mount_journal.FORMAT),
+        "lock holders": str(monitor_list.FORMAT),
+        "cluster.toml": f"{cluster_file.FORMAT} ({cluster_file.FORMAT_REPLICATED} with replicated contents)",
+        "dump": dump.FORMAT,
+    }
+
+
+def _text(mark: bytes) -> str:
+    return mark.decode().strip()
