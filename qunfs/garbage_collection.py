@@ -9,10 +9,16 @@ _OBJECTS: Final = 50_000
 
 
 def collect_rarely() -> None:
-    """From now on.  What is there already is code and tables, and is left out.
-
-    So is everything at the end: to take a large cache apart takes seconds in which the process seems to be stuck.
-    """
+    """From now on.  What is there already is code and tables, and is left out."""
     gc.freeze()
     gc.set_threshold(_OBJECTS)
+    skip_at_exit()
+
+
+def skip_at_exit() -> None:
+    """Leave what there is at the end to the system.
+
+    To take a large cache apart takes seconds in which the process seems to be stuck, and the modules alone take a
+    fifth of the time of a short command.
+    """
     atexit.register(gc.freeze)

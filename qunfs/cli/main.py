@@ -13,6 +13,7 @@ from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.cli.task_dump import dump_on_signal
 from qunfs.exception_groups import leaves
+from qunfs.garbage_collection import skip_at_exit
 from qunfs.system_errors import is_expected
 
 EXIT_FAILED = 1
@@ -88,6 +89,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
 def main() -> None:
     """Run the command line."""
     dump_on_signal()
+    skip_at_exit()
     with plain_errors("qunfs", EXIT_NOT_CHECKED if sys.argv[1:2] == ["fsck"] else EXIT_FAILED):
         run(sys.argv[1:])
 

@@ -1,9 +1,10 @@
-"""What processes that serve do about their garbage."""
+"""What our processes do about their garbage."""
 
 import subprocess
 import sys
 
 ENDING = """
+import contextlib
 import sys
 from qunfs import garbage_collection
 
@@ -16,6 +17,11 @@ class Cache:
 
 if sys.argv[1] == "serving":
     garbage_collection.collect_rarely()
+elif sys.argv[1] == "--version":
+    from qunfs.cli.main import main
+
+    with contextlib.suppress(SystemExit):
+        main()
 cache = Cache()
 """
 
@@ -26,3 +32,9 @@ def said_by(how: str) -> str:
 
 def test_a_process_that_served_ends_without_taking_its_caches_apart() -> None:
     assert (said_by("serving"), said_by("otherwise")) == ("", "taken apart\n")
+
+
+def test_a_command_ends_without_taking_its_modules_apart() -> None:
+    told = said_by("--version")
+    assert told.startswith("qunfs ")
+    assert "taken apart" not in told

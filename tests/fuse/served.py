@@ -12,6 +12,7 @@ from pathlib import Path
 import trio
 
 from qunfs.fuse_client.mount import MountOptions, serve
+from qunfs.garbage_collection import collect_rarely
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.namespace import RemoteQu, new_core
@@ -45,6 +46,7 @@ def main() -> int:
     path = next((word for word in rest if "=" not in word), None)
     options = {name: float(value) for name, value in (word.split("=") for word in rest if "=" in word)}
     logging.basicConfig(level=logging.INFO)
+    collect_rarely()
     status = 0
     try:
         trio.run(_run, Path(mountpoint), Path(contents), path, MountOptions(**options))
