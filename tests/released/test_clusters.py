@@ -1,0 +1,175 @@
+"""Clusters that an earlier release has left open whole, and go on: see ``make_clusters.py``."""
+
+import contextlib
+import json
+import re
+import shutil
+import subprocess
+from hashlib import sha256
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from qunfs import cluster
+from qunfs.driver.registers import open_registers
+from qunfs.fuse_client.journal import JournalFile
+from qunfs.registers import variants
+from tests.released.looking import behind, nfs_server, tree
+from tests.support.programs import PATIENCE_S, QUNFS, needs_fuse
+
+pytestmark = needs_fuse
+
+AT = 300_000
+"""In the second block of a file."""
+
+
+def done(*words):
+    ended = subprocess.run([*QUNFS, *words], capture_output=True, text=True, check=False, timeout=PATIENCE_S)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout
+
+
+@contextlib.contextmanager
+def running(directory):
+    try:
+        done("up", directory)
+        yield
+    finally:
+        done("down", directory)
+
+
+@contextlib.contextmanager
+def mounted(directory):
+    point = directory.with_suffix(".mount")
+    point.mkdir(exist_ok=True)
+    done("mount", directory, point)
+    try:
+        yield point
+    finally:
+        done("umount", point)
+
+
+def move_ports(directory, kind):
+    """Those in the archive may be taken."""
+    old = cluster.load(directory)
+    free = cluster.create(directory.with_name("free"), b=old.b, t=old.t, contents=kind)
+    ports = iter(port for server in free.servers for _, port in server.addresses)
+    path = directory / "cluster.toml"
+    path.write_text(re.sub(r"(?<=port = )\d+", lambda _: str(next(ports)), path.read_text()))
+
+
+def undo_restart(journal):
+    """The journal of a killed mount counts only until its machine restarts, which it tells by the first line."""
+    boot = Path("/proc/sys/kernel/random/boot_id").read_bytes()
+    journal.write_bytes(re.sub(rb"\A(qunfs mount journal 1 )[0-9a-f-]{36}\n", rb"\g<1>" + boot, journal.read_bytes()))
+
+
+def go_on(work):
+    """Change old files and an old directory, and make new ones."""
+    with (work / "blocks").open("r+b") as file:
+        file.seek(AT)
+        file.write(b"changed")
+    with (work / "log").open("a") as file:
+        file.write("second\n")
+    (work / "needless").unlink()
+    (work / "folder").mkdir()
+    (work / "log").rename(work / "folder/log")
+    (work / "folder/new").write_text("new")
+
+
+@pytest.fixture(scope="module", params=["51d6617-local", "51d6617-replicated"])
+def old(request, tmp_path_factory):
+    """The cluster is up.  One mount has found ``first`` and changed ./work, and the next one has found ``later``."""
+    commit, kind = request.param.split("-")
+    top = tmp_path_factory.mktemp("old")
+    subprocess.run(["tar", "-xpof", Path(__file__).with_name(f"clusters-{commit}.tar.xz"), "-C", top, kind], check=True)
+    old = SimpleNamespace(kind=kind, place=top / kind, directory=top / kind / "cluster")
+    old.seen = json.loads((old.place / "seen.json").read_text())
+    old.contents = old.directory / "clients/client-1/contents"
+    move_ports(old.directory, kind)
+    undo_restart(old.contents / "journal")
+    old.unsent = len(JournalFile(old.contents).backlog().entries)
+    with running(old.directory):
+        with mounted(old.directory) as point:
+            old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
+            go_on(point / "work")
+        with mounted(old.directory) as point:
+            old.later = tree(point)
+        yield old
+
+
+def part(found, *starts, inside=True):
+    return {name: seen for name, seen in found.items() if name.startswith(starts) == inside}
+
+
+def test_every_name_attribute_and_byte_is_as_it_was(old):
+    assert len(old.seen["tree"]) > 30
+    for found, changed in ((old.first, ["./unsent"]), (old.later, ["./unsent", "./work"])):
+        assert part(found, *changed, inside=False) == part(old.seen["tree"], *changed, inside=False)
+
+
+def test_unsent_updates_arrive(old):
+    """Times that nobody has set are those of the arrival."""
+
+    def timeless(found):
+        return {name: {key: seen[key] for key in seen if "time" not in key} for name, seen in found.items()}
+
+    assert old.unsent >= 9
+    assert not (old.contents / "journal").exists()
+    for found in (old.first, old.later):
+        assert timeless(part(found, "./unsent")) == timeless(old.seen["unsent"])
+        assert [found["./unsent/delegated/new"][key] for key in ("atime_ns", "mtime_ns")] == [5, 6]
+
+
+def test_one_can_go_on_writing(old):
+    files = {
+        "./work/blocks": old.blocks[:AT] + b"changed" + old.blocks[AT + 7 :],
+        "./work/folder/log": b"first\nsecond\n",
+        "./work/folder/new": b"new",
+    }
+    assert {name: seen.get("sha256") for name, seen in part(old.later, "./work/").items()} == {
+        "./work/folder": None,
+        **{name: sha256(data).hexdigest() for name, data in files.items()},
+    }
+
+
+def test_fsck_finds_no_fault(old):
+    assert "no faults" in done("fsck", old.directory)
+
+
+def test_nfs_clients_keep_their_handles(old):
+    with nfs_server(QUNFS, old.directory, "client-1") as call:
+        assert {held: behind(call, bytes.fromhex(held)) for held in old.seen["handles"]} == old.seen["handles"]
+        assert call("mnt", b"/").handle.hex() in old.seen["handles"]
+
+
+def test_registers_have_their_values_and_take_new_ones(old):
+    async def read_and_write(variant):
+        with trio.fail_after(PATIENCE_S):
+            async with open_registers(cluster.load(old.directory), getattr(variants, variant)(1), "client-2") as opened:
+                before = await opened.read("greeting")
+                await opened.write("greeting", b"new")
+                return before, await opened.read("greeting")
+
+    assert old.seen["registers"]
+    for variant, value in old.seen["registers"].items():
+        assert trio.run(read_and_write, variant) == (value.encode(), b"new")
+
+
+def test_the_dump_loads_whole(old):
+    """By the commands of docs/dump.md."""
+    new = cluster.create(old.place / "new", b=0, clients=1)
+    folder = new.contents_directory("client-1")
+    if old.kind == "replicated":
+        done("contents", "enable", new.directory, "--key", old.contents.with_name("contents.key"))
+    with running(new.directory):
+        done("load", old.place / "dump", new.directory)
+        if old.kind == "replicated":
+            done("contents", "scrub", new.directory, "--quick", "--from", old.directory)
+        else:
+            done("handover", shutil.move(old.place / "contents", folder), new.directory)
+        with mounted(new.directory) as point:
+            assert tree(point) == old.seen["tree"]
+        assert "no faults" in done("fsck", new.directory)
