@@ -1,4 +1,10 @@
-"""qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol."""
+"""qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol.
+
+docs/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
+"""
+
+from importlib import import_module as _import_module
+from typing import TYPE_CHECKING
 
 from qunfs import native, old_names, release
 
@@ -6,3 +12,65 @@ __version__ = release.version()
 
 native.install()
 old_names.install()
+
+__all__ = [
+    "ROOT",
+    "Client",
+    "Cluster",
+    "Credentials",
+    "MethodError",
+    "ObjectType",
+    "OperationRefused",
+    "QunfsError",
+    "Registers",
+    "State",
+    "Unsettled",
+    "connect",
+    "create_cluster",
+    "load_cluster",
+    "open_registers",
+    "start_cluster",
+    "stop_cluster",
+]
+
+if TYPE_CHECKING:
+    from qunfs.api.client import Client, connect
+    from qunfs.api.clusters import start_cluster, stop_cluster
+    from qunfs.cluster import Cluster
+    from qunfs.cluster import create as create_cluster
+    from qunfs.cluster import load as load_cluster
+    from qunfs.driver.registers import Registers, Unsettled, open_registers
+    from qunfs.objects.ids import ROOT
+    from qunfs.own_types.object_type import MethodError, ObjectType, State
+    from qunfs.protocol.model.errors import OperationRefused, QunfsError
+    from qunfs.protocol.model.operation import Credentials
+else:  # type checkers would take any misspelt name for one that __getattr__ has
+    _HOMES = {
+        "ROOT": "objects.ids.ROOT",
+        "Client": "api.client.Client",
+        "Cluster": "cluster.Cluster",
+        "Credentials": "protocol.model.operation.Credentials",
+        "MethodError": "own_types.object_type.MethodError",
+        "ObjectType": "own_types.object_type.ObjectType",
+        "OperationRefused": "protocol.model.errors.OperationRefused",
+        "QunfsError": "protocol.model.errors.QunfsError",
+        "Registers": "driver.registers.Registers",
+        "State": "own_types.object_type.State",
+        "Unsettled": "driver.registers.Unsettled",
+        "connect": "api.client.connect",
+        "create_cluster": "cluster.create",
+        "load_cluster": "cluster.load",
+        "open_registers": "driver.registers.open_registers",
+        "start_cluster": "api.clusters.start_cluster",
+        "stop_cluster": "api.clusters.stop_cluster",
+    }
+
+    def __getattr__(name: str) -> object:
+        if name not in _HOMES:
+            raise AttributeError(f"module 'qunfs' has no attribute {name!r}")
+        module, _, there = _HOMES[name].rpartition(".")
+        globals()[name] = getattr(_import_module(f"qunfs.{module}"), there)
+        return globals()[name]
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

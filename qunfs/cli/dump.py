@@ -61,7 +61,10 @@ def dump(
 
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
                 from qunfs.dump.taking import Dump
+                from qunfs.fsck.census import may_have_own_objects
 
+                if await may_have_own_objects(core, loaded.quorums):
+                    say("warning: a dump leaves out the objects of your own types")
                 return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
 
             written = run_as(loaded, name, wait, on_progress, work)

@@ -58,7 +58,7 @@ def rebuild(
     """
     from qunfs import cluster, processes
     from qunfs.cli.learners import require_redundancy
-    from qunfs.cli.up import start
+    from qunfs.cli.starting import start
 
     loaded = cluster.load(directory)
     loaded.server_directory(server)  # refuses a number that the cluster does not have

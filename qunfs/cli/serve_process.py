@@ -97,6 +97,15 @@ def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | Non
     return ReplicaMetrics(cluster, request.server, request.metrics)
 
 
+def _load_types(cluster: "Cluster", server: int) -> None:
+    if cluster.types_directory(server).exists():
+        from qunfs.objects import REGISTRY
+        from qunfs.own_types.installed import register_all
+
+        for name in register_all(REGISTRY, cluster, server):
+            logging.getLogger("qunfs.server").info("server %d serves the object type %s", server, name)
+
+
 def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
     from qunfs import cluster, processes, whereabouts
@@ -111,6 +120,7 @@ def be_replica(request: ServeRequest) -> int:
         throttle = log_to_standard_error()
         loaded = taken.checked(loaded)
         whereabouts.hold(loaded.run_directory)
+        _load_types(loaded, request.server)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)
         if notifying.is_awaited():

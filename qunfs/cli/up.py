@@ -1,7 +1,7 @@
 """``qunfs up``: start the replicas that do not run."""
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,8 +9,7 @@ import typer
 
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 from qunfs.cli.output import Status, counted, say
-from qunfs.paths import is_root_visiting
-from qunfs.protocol.model.errors import LocalError
+from qunfs.cli.starting import has_lost_data, of_this_machine, start
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -49,13 +48,7 @@ def up(
 
     listen_on(listen)
     loaded = taken.checked(cluster.load(directory))
-    running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
-    here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
-    if not here:
-        raise LocalError(
-            f"{loaded.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
-            "up on the machines that have them; if the keys are here and the address is not, give --listen"
-        )
+    here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     started: list[int] = []
     status = Status()
@@ -78,10 +71,7 @@ def up(
     if listen is not None and running:
         say("--listen does not change replicas that run: stop them first")
     for server in lost:
-        say(
-            f"server {server} has no data any more and learns it from the others; do not stop another one before: "
-            f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
-        )
+        say(has_lost_data(directory, server))
     _tell_of_others(loaded, [server for server in range(loaded.n) if server not in here])
     for server in running:
         if not _runs_with(processes.arguments_of(processes.replica_pid(loaded, server) or 0), durability):
@@ -109,35 +99,6 @@ def _tell_of_clocks(loaded: "Cluster") -> None:
 
     for line in clocks_of(loaded):
         say(line)
-
-
-def start(
-    loaded: "Cluster", servers: Sequence[int], arguments: Sequence[str], on_listening: Callable[[int], None]
-) -> list[int]:
-    """Start replicas of this machine; those that have lost their data, and begin anew.
-
-    These come last, when the others can say whether there is one that should not begin yet.  Raises LocalError.
-    """
-    from qunfs import processes
-    from qunfs.cli import units
-    from qunfs.cli.learners import has_data, that_lost_data
-
-    def launch(some: Sequence[int]) -> None:
-        if units.are_installed(loaded):
-            units.start(some)
-            return
-        if some and is_root_visiting(loaded.directory):
-            say(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
-        processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
-
-    empty = [server for server in servers if not has_data(loaded, server)]
-    others = [server for server in servers if server not in empty]
-    launch(others)
-    lost: list[int] = []
-    if len(empty) < loaded.n and empty and loaded.client_directory(loaded.client().name).is_dir():
-        lost = that_lost_data(loaded, empty)
-    launch(empty)
-    return lost
 
 
 def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:

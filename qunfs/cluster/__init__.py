@@ -7,6 +7,7 @@
     DIR/cluster.toml.taken         the version that this machine has taken last; each server keeps one too
     DIR/servers/I/{cert.pem,key.pem,mac.key}    private to server I (0700); its data goes to servers/I/data
     DIR/servers/I/socket           where server I, while it runs, listens for those on its machine
+    DIR/servers/I/types/NAME.py    a user's object type, which server I runs
     DIR/clients/NAME/{cert.pem,key.pem}         private to client NAME (0700); file contents go to contents
     DIR/servers/I/blocks, DIR/clients/NAME/contents.key     only with replicated contents
 

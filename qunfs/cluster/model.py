@@ -153,6 +153,10 @@ class Cluster:
         """The registers of a server; there once one has been written."""
         return self.data_directory(server) / "registers"
 
+    def types_directory(self, server: int) -> Path:
+        """Where a server has the files of the object types that it serves beside the file system's."""
+        return self.server_directory(server) / "types"
+
     def local_directory(self, server: int) -> Path | None:
         """Where a server listens for those on its machine, None when it does not."""
         if not self.local_sockets or os.environ.get(TCP_ONLY):

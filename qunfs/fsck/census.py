@@ -18,6 +18,7 @@ from qunfs.fsck.findings import Fault, Kind, ReplicaState
 from qunfs.fsck.histories import PATIENCE_S, Replicas
 from qunfs.fsck.litter import Litter
 from qunfs.objects.ids import is_valid
+from qunfs.own_types.ids import FIRST_OWN, is_own
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -59,6 +60,25 @@ async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply 
         if trio.current_time() >= until:
             return "it was busy for too long"
         await trio.sleep(_BUSY_S)
+
+
+async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> bool:
+    """Whether more replicas list an object of a user's type than can lie, or too few answer to rule that out."""
+    heard = holders = 0
+
+    async def look(server: int) -> None:
+        nonlocal heard, holders
+        reply = await _answer(replicas, server, Roll(FIRST_OWN - 1, 1))
+        if isinstance(reply, RollReply) and reply.status is Status.ANSWERED:
+            heard |= 1 << server
+            holders |= any(is_own(listed.obj) for listed in reply.listed) << server
+        if quorums.contains_quorum(heard):
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        for server in range(quorums.n):
+            nursery.start_soon(look, server)
+    return quorums.exceeds_malevolent(holders) or not quorums.contains_quorum(heard)
 
 
 class _Stream:

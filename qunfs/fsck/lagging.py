@@ -14,6 +14,7 @@ from qunfs.fsck.census import Census
 from qunfs.fsck.histories import TOGETHER, Replicas, histories_of
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
+from qunfs.own_types.ids import OWN_TYPE, is_own
 from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
@@ -108,7 +109,8 @@ async def settle(core: QueryUpdate, obj: int) -> None:
     An update does so even if it fails, for a quorum must have nothing later than the established record that it runs
     on.  So it does not matter which type a client has claimed, or whether the object was ever made.
     """
-    kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else LEASE_TYPE if is_lease_object(obj) else COUNTER_TYPE
+    other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
+    kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
     with suppress(WrongType):
         await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
 

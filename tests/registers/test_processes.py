@@ -1,6 +1,5 @@
 """Registers on real replica processes."""
 
-import re
 import subprocess
 import sys
 import time
@@ -103,14 +102,6 @@ async def test_what_was_acknowledged_survives_when_all_are_killed(system):
     restart(system, range(6))
     async with open_registers(system.cluster, client="client-2") as registers:
         assert {name: await registers.read(name) for name in values} == values
-
-
-def test_the_program_in_the_documentation(system, tmp_path):
-    program = re.search(r"```python\n(.*?)```", (ROOT / "docs/registers.md").read_text(), re.DOTALL)[1]
-    assert len([line for line in program.splitlines() if line]) <= 10
-    (tmp_path / "c").symlink_to(system.cluster.directory)
-    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert (done.stdout, done.stderr) == ("b'hello'\n", "")
 
 
 async def test_a_server_that_was_down_gets_what_it_has_missed(system):

@@ -1,0 +1,167 @@
+"""A program's client: the NFSv3 procedures, and the methods of its own types."""
+
+import secrets
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Any, Final, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
+
+import trio
+
+from qunfs.cli.asking import credentials_of
+from qunfs.cluster import Cluster, taken
+from qunfs.driver.client import QuClient, open_client
+from qunfs.nfs.service import MetadataService
+from qunfs.objects import REGISTRY
+from qunfs.own_types.ids import OWN_TYPE, id_of
+from qunfs.own_types.object_type import MethodError, OwnMethod
+from qunfs.own_types.running import Outcome, register
+from qunfs.own_types.values import encoded, packed, unpacked
+from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
+from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.packing import pack
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_LOOK_S: Final = 0.25
+"""How often calls are looked for that have waited at least as long."""
+_ANSWER_S: Final = 2.0
+_NOT_DETERMINISTIC: Final = (
+    "it is not deterministic: on the same state it gives different results or changes; "
+    "use no clock, randomness, global variable or order of a set"
+)
+
+
+@dataclass(eq=False, slots=True)
+class _Waiting:
+    """A call under way.  Its scope is cancelled when replicas turn out to disagree, for it might never end."""
+
+    trial: Call
+    look_at: float
+    pause_s: float = _LOOK_S
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+
+class Client:
+    """Made by :func:`connect`.  Any number of tasks may use it at once."""
+
+    def __init__(self, core: QuClient, name: str | None) -> None:
+        self._core = core
+        self._credentials = credentials_of(core.cluster.client(name))
+        self._waiting: set[_Waiting] = set()
+        self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+        self._is_closed = False
+        self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
+        """One method for each NFSv3 procedure."""
+
+    async def call(self, method: OwnMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run a query or an update on the object of this name, and return its result.  Waits for a quorum.
+
+        Raises MethodError, OperationRefused, and TypeError or ValueError for what cannot be sent.
+        """
+        if self._is_closed:
+            raise LocalError("this client is closed: use it inside the block of connect")
+        if not isinstance(method, OwnMethod):
+            raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
+        encoded(name, "the name of an object")
+        arguments = packed([list(args), kwargs], "the list of arguments")
+        if REGISTRY.find(method.trial, method.of._version) is None:
+            register(REGISTRY, method)
+        if method.is_update:  # else each of this client's updates would outdate the trials of all its others
+            async with self._locks.setdefault(id_of(method.of.name, name), trio.Lock()):
+                outcome = await self._outcome(method, name, arguments)
+        else:
+            outcome = await self._outcome(method, name, arguments)
+        if outcome.error:
+            raise MethodError(f"{method} of {name!r}: {outcome.error}")
+        result: R = unpacked(outcome.result)
+        return result
+
+    async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> Outcome:
+        """The trial, and commits until one has met the state that it expects."""
+        obj = id_of(method.of.name, name)
+
+        def call(called: str, expected: bytes) -> Call:
+            argument = pack((name, arguments, expected))
+            return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of._version)
+
+        waiting = _Waiting(call(method.trial, b""), trio.current_time() + _LOOK_S)
+        self._waiting.add(waiting)
+        try:
+            with waiting.scope:
+                outcome = await self._try(method, waiting.trial)
+                while outcome.pending:
+                    before = outcome
+                    outcome = Outcome(*unpacked(await self._core.update(call(method.commit, before.pending))))
+                    if outcome.pending and outcome.updates == before.updates:
+                        break
+                else:
+                    return outcome
+        finally:
+            self._waiting.remove(waiting)
+        return Outcome(0, _NOT_DETERMINISTIC)
+
+    async def _try(self, method: OwnMethod[..., Any], trial: Call) -> Outcome:
+        try:
+            (answer,) = await self._core.query(trial)
+        except WrongType:
+            raise
+        except OperationRefused as error:
+            raise OperationRefused(
+                f"replicas do not know {method} as {method.of._file} has it: "
+                "stop the cluster, and give the type to start_cluster on each machine"
+            ) from error
+        return Outcome(*unpacked(answer.value))
+
+    async def _watch(self) -> None:
+        while True:
+            await trio.sleep(_LOOK_S)
+            for waiting in list(self._waiting):
+                if waiting in self._waiting and trio.current_time() >= waiting.look_at:
+                    if await self._disagree(waiting.trial):
+                        waiting.scope.cancel()
+                    waiting.pause_s *= 2
+                    waiting.look_at = trio.current_time() + waiting.pause_s
+
+    async def _disagree(self, trial: Call) -> bool:
+        """Whether the answers to a trial on one version differ in a way that liars cannot account for."""
+        cluster, objects = self._core.cluster, (trial.home,)
+        wire = Operation(objects, (OWN_TYPE,), trial.method, trial.version, trial.argument, trial.credentials).wire
+        versions: defaultdict[object, defaultdict[bytes, int]] = defaultdict(lambda: defaultdict(int))
+
+        async def ask(server: int) -> None:
+            reply = await self._core.ask(server, Query((QueryItem(objects, (b"",), wire),)), _ANSWER_S)
+            if isinstance(reply, QueryReply) and reply.results and reply.results[0].code is Code.OK:
+                versions[reply.results[0].lts][reply.results[0].answer] |= 1 << server
+
+        async with trio.open_nursery() as nursery:
+            for server in set(range(cluster.n)).difference(self._core.unreached()):
+                nursery.start_soon(ask, server)
+        return any(
+            all(cluster.quorums.exceeds_malevolent(sum(alike.values()) & ~servers) for servers in alike.values())
+            for alike in versions.values()
+        )
+
+
+@asynccontextmanager
+async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[Client]:
+    """A client under one of the cluster's client names (None: the first), for programs that run trio.
+
+    Raises LocalError for a name that the cluster does not have, or keys that are missing.
+    """
+    raised: BaseException | None = None
+    async with open_client(taken.checked(cluster), client, REGISTRY) as core, trio.open_nursery() as nursery:
+        made = Client(core, client)
+        nursery.start_soon(made._watch)
+        try:
+            yield made
+        except BaseException as error:  # to come out as itself, not in the groups of these nurseries
+            raised = error
+        made._is_closed = True
+        nursery.cancel_scope.cancel()
+    if raised is not None:
+        raise raised

@@ -1,0 +1,44 @@
+"""Starting and stopping a cluster from a program, as ``qunfs up`` and ``qunfs down`` do."""
+
+import logging
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Literal
+
+from qunfs.block_server.supervisor import require_running
+from qunfs.cli import starting, units
+from qunfs.cluster import Cluster, load, taken
+from qunfs.own_types.installed import install
+from qunfs.own_types.object_type import ObjectType
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
+
+
+def start_cluster(
+    cluster: Cluster, *, types: Iterable[ObjectType] = (), durability: Literal["sync", "async"] = "sync"
+) -> None:
+    """Start this machine's replicas that do not run, and return when they listen.  They outlive the program.
+
+    They serve ``types`` from now on, beside those that they were given before.  Raises LocalError.
+    """
+    kinds = list(types)
+    if durability not in ("sync", "async"):
+        raise LocalError(f"durability {durability!r}: choose sync or async")
+    if not all(isinstance(kind, ObjectType) for kind in kinds):
+        raise TypeError("types takes instances of qunfs.ObjectType")
+    loaded = taken.checked(load(cluster.directory))
+    here, running = starting.of_this_machine(loaded)
+    missing = [server for server in here if server not in running]
+    install(loaded, here, running, kinds)
+    with ThreadPoolExecutor(1) as thread:  # the checks may run trio, and so may the caller
+        lost = thread.submit(starting.start, loaded, missing, ["--durability", durability], lambda _: None).result()
+    for server in lost:
+        log.warning("%s", starting.has_lost_data(loaded.directory, server))
+    if loaded.replicates_contents:
+        require_running(loaded, missing)
+
+
+def stop_cluster(cluster: Cluster) -> None:
+    """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
+    units.stop(cluster, range(cluster.n))

@@ -1,0 +1,37 @@
+"""`import qunfs` is cheap, and offers what it lists."""
+
+import pkgutil
+import subprocess
+import sys
+
+import pytest
+
+import qunfs
+
+
+def loaded_by(program: str) -> set[str]:
+    program = f"import sys; before = set(sys.modules); {program}; print(*sys.modules.keys() - before)"
+    return set(
+        subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
+    )
+
+
+def test_importing_loads_no_library_and_none_of_the_parts():
+    loaded = loaded_by("import qunfs; assert set(qunfs.__all__) <= set(dir(qunfs))")
+    assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"qunfs"}
+    assert not loaded & {f"qunfs.{module.name}" for module in pkgutil.iter_modules(qunfs.__path__) if module.ispkg}
+
+
+def test_no_name_needs_fuse_or_the_parser_of_commands():
+    loaded = loaded_by("from qunfs import *")
+    assert "trio" in loaded
+    assert not loaded & {"pyfuse3", "typer", "rich", "matplotlib"}
+
+
+def test_no_name_hides_a_module():
+    assert not set(qunfs.__all__) & {module.name for module in pkgutil.iter_modules(qunfs.__path__)}
+
+
+def test_a_misspelt_name_is_an_attribute_error():
+    with pytest.raises(AttributeError, match="conect"):
+        _ = qunfs.conect

@@ -1,0 +1,146 @@
+"""What a replica makes of a call of a user's method, without processes."""
+
+import pytest
+
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import ROOT, is_valid
+from qunfs.own_types import running
+from qunfs.own_types.ids import OWN_TYPE, id_of, is_own
+from qunfs.own_types.object_type import ObjectType
+from qunfs.own_types.running import Outcome, register
+from qunfs.own_types.values import packed, unpacked
+from qunfs.protocol.model.errors import LocalError, ObjectDamaged
+from qunfs.protocol.model.lease import is_lease_object
+from qunfs.protocol.model.operation import Code, Credentials, Operation, Registry
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica.execution import run_method
+from qunfs.protocol.store.interface import MemoryRows, Overlay
+from tests.api import shelf
+
+pytestmark = pytest.mark.pure
+
+VERSION = shelf.shelf._version
+X = id_of("shelf", "x")
+METHODS = Registry()
+for each in shelf.shelf._methods.values():
+    register(METHODS, each)
+
+
+class Stored:
+    def __init__(self, rows=None):
+        self.view = Overlay(rows or MemoryRows(), b"r", {})
+
+    def run(self, called, args, expected=b"", name="x", obj=X):
+        argument = pack((name, packed([list(args), {}], "arguments"), expected))
+        operation = Operation((obj,), (OWN_TYPE,), called, VERSION, argument, Credentials(0, 0))
+        return run_method(METHODS.find(called, VERSION), operation, {obj: self.view})
+
+    def trial(self, method, *args, **where):
+        return Outcome(*unpacked(self.run(method.trial, args, **where).answer))
+
+    def call(self, method, *args):
+        outcome = self.trial(method, *args)
+        if outcome.pending:
+            outcome = Outcome(*unpacked(self.run(method.commit, args, outcome.pending).answer))
+        assert (outcome.error, outcome.pending) == ("", b"")
+        return unpacked(outcome.result)
+
+
+def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
+    stored, value = Stored(), {1: [None, True, -1.5, "é", b"\0"], "": {}}
+    for key in ("z", "\0t", "", "b"):
+        stored.call(shelf.put, key, value)
+    assert stored.call(shelf.swap, "z", "a") == [["", "\0t", "a", "b"], 4, False]
+    assert [stored.call(shelf.append, item) for item in "pq"] == [1, 2]
+    assert stored.call(shelf.contents) == {"": value, "\0t": value, "a": value, "b": value, "items": ["p", "q"]}
+    stored.call(shelf.clear)
+    assert stored.call(shelf.contents) == {}
+
+
+@pytest.mark.parametrize(
+    ("how", "error"),
+    [
+        ("raise", "ZeroDivisionError: division by zero (line "),
+        ("exit", "SystemExit: 3"),
+        ("recurse", "RecursionError"),
+        ("spin", "TooSlow"),
+        ("return a set", "TypeError: the result cannot be packed"),
+        ("store a huge number", "TypeError: state['n'] cannot be packed"),
+        ("store too much", "ValueError: it changes 300,0"),
+        ("return too much", "ValueError: the result takes 70,005 bytes"),
+        ("use a number as key", "TypeError: a key of the state is a str, not int"),
+    ],
+)
+def test_a_broken_rule_is_an_answer_and_changes_nothing(how, error, monkeypatch):
+    if how == "spin":
+        monkeypatch.setattr(running, "SECONDS_MAX", 0.01)
+    stored = Stored()
+    run = stored.run(shelf.misbehave.commit, [how])
+    assert Outcome(*unpacked(run.answer)).error.startswith(error)
+    assert (run.effective, stored.view.writes) == (False, {})
+
+
+def test_a_tuple_is_refused_and_does_not_come_back_as_a_list():
+    stored = Stored()
+    stored.call(shelf.put, "a")
+    assert "tuple" in stored.trial(shelf.take, "a").error
+
+
+def test_a_query_cannot_change_the_state():
+    assert "must not change" in Stored().trial(shelf.sneak).error
+    assert METHODS.find(shelf.sneak.commit, VERSION) is None
+
+
+@pytest.mark.parametrize("how", ["answer at random", "count its calls"])
+def test_an_update_is_accepted_only_with_the_result_and_the_changes_of_its_trial(how):
+    stored = Stored()
+    run = stored.run(shelf.misbehave.commit, [how], stored.trial(shelf.misbehave, how).pending)
+    assert not run.effective
+    assert list(stored.view.scan(b"\1")) == []
+
+
+@pytest.mark.parametrize("obj", [ROOT, id_of("shelf", "y"), id_of("other", "x")])
+def test_a_method_runs_on_no_object_but_that_of_its_type_and_name(obj):
+    stored = Stored()
+    expected = Stored().trial(shelf.put, "a").pending
+    assert stored.run(shelf.put.commit, ["a"], expected, obj=obj).code is Code.BAD_ARGUMENT
+    assert stored.view.writes == {}
+
+
+def test_two_names_with_one_id_do_not_share_a_state(monkeypatch):
+    stored = Stored()
+    stored.call(shelf.put, "a")
+    monkeypatch.setattr(running, "id_of", lambda *_: X)
+    assert "same id" in stored.trial(shelf.contents, name="y").error
+
+
+def test_ids_and_method_names_are_not_the_file_systems():
+    ids = [id_of("shelf", str(number)) for number in range(1000)]
+    assert all(is_own(obj) and not is_valid(obj) and not is_lease_object(obj) for obj in ids)
+    assert not [name for name, version in REGISTRY._methods if version == 1 and "/" in name]
+
+
+def test_a_method_cannot_hide_damage_from_its_replica():
+    class Damaged(MemoryRows):
+        def get(self, key):
+            if key == b"rSa":
+                raise ObjectDamaged(X)
+
+    with pytest.raises(ObjectDamaged):
+        Stored(Damaged()).trial(shelf.careless)
+
+
+def test_what_cannot_be_served_is_refused_where_it_is_declared():
+    async def later(state): ...
+
+    def twice(state): ...
+
+    kind = ObjectType("kind")
+    kind.query(twice)
+    for wrong, why in [(later, "async"), (twice, "defined twice"), (lambda state: 0, "identifier")]:
+        with pytest.raises(LocalError, match=why):
+            kind.update(wrong)
+    with pytest.raises(LocalError, match="identifier"):
+        ObjectType("../x")
+    with pytest.raises(LocalError, match="give it its own"):
+        exec("ObjectType('x')", {"ObjectType": ObjectType, "__name__": "__main__", "__file__": __file__})  # noqa: S102
