@@ -5,7 +5,7 @@ import sys
 import tempfile
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -84,12 +84,18 @@ class Mounter:
                 subprocess.run(["fusermount3", "-uz", mount.path], check=True)
 
 
-@pytest.fixture
-def tmp_path() -> Iterator[Path]:
-    """A directory that other users get to: whenever it is started anew, pytest shuts its own to them."""
+@contextmanager
+def _open_directory() -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="qunfs-fuse-") as made:
         Path(made).chmod(0o755)
         yield Path(made)
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """A directory that other users get to: whenever it is started anew, pytest shuts its own to them."""
+    with _open_directory() as made:
+        yield made
 
 
 @pytest.fixture
@@ -106,10 +112,7 @@ def namespace(tmp_path: Path) -> Iterator[Namespace]:
     made.close()
 
 
-@pytest.fixture
-def mount(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
-    """A mount, and the proof that it logged nothing bad and ended well."""
-    made = mounter(namespace)
+def _checked(made: Mount) -> Iterator[Mount]:
     assert made.ready, made.text()
     yield made
     if made.ended is None:
@@ -119,8 +122,29 @@ def mount(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
 
 
 @pytest.fixture
-def m(mount: Mount) -> Path:
-    return mount.path
+def mount(mounter: Mounter, namespace: Namespace) -> Iterator[Mount]:
+    """A mount, and the proof that it logged nothing bad and ended well."""
+    yield from _checked(mounter(namespace))
+
+
+@pytest.fixture(scope="module")
+def shared_mount() -> Iterator[tuple[Mount, Namespace]]:
+    """The same for all tests of a file, with its namespace."""
+    with _open_directory() as base, closing(Namespace(base / "namespace")) as served, closing(Mounter(base)) as start:
+        for made in _checked(start(served)):
+            yield made, served
+
+
+@pytest.fixture
+def m(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """An empty directory on the shared mount; if the test also asks for a mount or a namespace, the root of that."""
+    if {"mount", "namespace"} & set(request.fixturenames):
+        yield request.getfixturevalue("mount").path
+        return
+    shared, served = request.getfixturevalue("shared_mount")
+    logged = len(shared.text())
+    yield shared.path / served.new_directory()
+    assert "Traceback" not in shared.text()[logged:]
 
 
 def in_child(body: Callable[[], None]) -> None:

@@ -1,6 +1,8 @@
 """A namespace that outlives the mounts on it: LocalQu behind a Unix socket, in a thread of the test process."""
 
 import pickle
+import random
+import secrets
 import socket
 import struct
 import threading
@@ -9,12 +11,16 @@ from pathlib import Path
 
 import trio
 
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.support.local_qu import LocalQu
 
 _LENGTH = struct.Struct(">I")
+SERVERS = 6
 
 
 class PlainLocalQu(LocalQu):
@@ -99,6 +105,14 @@ class Namespace:
     def calls(self) -> dict[str, int]:
         """How often each method ran for the newest mount."""
         return dict(self.clients[-1].methods)
+
+    def new_directory(self) -> str:
+        """The name of one in the root, of which no mount knows anything yet."""
+        name = secrets.token_hex(8)
+        service = MetadataService(self.core, SERVERS, random.getrandbits)
+        making = (service.mkdir, Credentials(0, 0), ROOT, name.encode(), sattr3(mode=0o755))
+        assert trio.from_thread.run(*making, trio_token=self._token).status is nfsstat3.NFS3_OK
+        return name
 
     def hold(self, *, answers_only: bool = False) -> None:
         """From now on nobody gets an answer, as without a quorum; ``answers_only``: although updates take effect."""

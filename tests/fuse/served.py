@@ -15,9 +15,7 @@ from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.garbage_collection import collect_rarely
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
-from tests.fuse.namespace import RemoteQu, new_core
-
-SERVERS = 6
+from tests.fuse.namespace import SERVERS, RemoteQu, new_core
 
 
 async def _cancel_on_signal(scope: trio.CancelScope) -> None:
