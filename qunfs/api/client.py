@@ -96,7 +96,7 @@ class Client:
                 outcome = await self._try(method, waiting.trial)
                 while outcome.pending:
                     before = outcome
-                    outcome = Outcome(*unpacked(await self._core.update(call(method.commit, before.pending))))
+                    outcome = await self._commit(method, call(method.commit, before.pending))
                     if outcome.pending and outcome.updates == before.updates:
                         break
                 else:
@@ -111,11 +111,16 @@ class Client:
         except WrongType:
             raise
         except OperationRefused as error:
-            raise OperationRefused(
-                f"replicas do not know {method} as {method.of._file} has it: "
-                "stop the cluster, and give the type to start_cluster on each machine"
-            ) from error
+            raise _unknown(method) from error
         return Outcome(*unpacked(answer.value))
+
+    async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> Outcome:
+        try:
+            return Outcome(*unpacked(await self._core.update(commit)))
+        except OperationRefused as error:
+            if str(error).endswith(method.commit):  # fewer must know a method for its trial
+                raise _unknown(method) from error
+            raise
 
     async def _watch(self) -> None:
         while True:
@@ -145,6 +150,13 @@ class Client:
             all(cluster.quorums.exceeds_malevolent(sum(alike.values()) & ~servers) for servers in alike.values())
             for alike in versions.values()
         )
+
+
+def _unknown(method: OwnMethod[..., Any]) -> OperationRefused:
+    return OperationRefused(
+        f"replicas do not know {method} as {method.of._file} has it: "
+        "stop the cluster, and give the type to start_cluster on each machine"
+    )
 
 
 @asynccontextmanager

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from hashlib import blake2b
+from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from qunfs.own_types.ids import full_name, id_of
@@ -17,6 +18,8 @@ from qunfs.protocol.model.packing import pack
 
 SECONDS_MAX: Final = 1.0
 """A replica serves nobody else while a method runs."""
+_AGAIN_S: Final = 0.001
+_STORE: Final = ("qunfs.protocol.", "qunfs.server.")
 _HEADER_ROW: Final = b"H"
 """The object's full name, and how many updates it has had."""
 _ERROR_CHARACTERS_MAX: Final = 1000
@@ -96,7 +99,10 @@ class TooSlow(BaseException):
     """Not an Exception, which the method might catch."""
 
 
-def _interrupt(_number: int, _frame: object) -> None:
+def _interrupt(_number: int, frame: FrameType | None) -> None:
+    if frame is not None and frame.f_globals.get("__name__", "").startswith(_STORE):  # its caches must stay whole
+        signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
+        return
     raise TooSlow(f"it ran for more than {SECONDS_MAX:g} s")
 
 

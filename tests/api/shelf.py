@@ -53,6 +53,19 @@ def whose(state):
 
 
 @shelf.update
+def two_faced(state):
+    """Server 0 lies."""
+    state["n"] = state.get("n", 0) + (7 if "/servers/0/" in __file__ else 1)
+    return state["n"]
+
+
+@shelf.update
+def toss(state):
+    state["coins"] = [*state.get("coins", []), random.randrange(2)]
+    return state["coins"]
+
+
+@shelf.update
 def careless(state):
     try:
         return state["a"]
@@ -74,6 +87,9 @@ def misbehave(state, how):
         case "spin":
             while True:
                 pass
+        case "spin in the store":
+            while True:
+                len(state)
         case "return a set":
             return {1}
         case "store a huge number":

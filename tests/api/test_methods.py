@@ -64,6 +64,7 @@ def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
         ("exit", "SystemExit: 3"),
         ("recurse", "RecursionError"),
         ("spin", "TooSlow"),
+        ("spin in the store", "TooSlow"),
         ("return a set", "TypeError: the result cannot be packed"),
         ("store a huge number", "TypeError: state['n'] cannot be packed"),
         ("store too much", "ValueError: it changes 300,0"),
@@ -72,7 +73,7 @@ def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
     ],
 )
 def test_a_broken_rule_is_an_answer_and_changes_nothing(how, error, monkeypatch):
-    if how == "spin":
+    if error == "TooSlow":
         monkeypatch.setattr(running, "SECONDS_MAX", 0.01)
     stored = Stored()
     run = stored.run(shelf.misbehave.commit, [how])

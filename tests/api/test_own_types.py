@@ -4,6 +4,7 @@ import os
 import runpy
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,13 +13,16 @@ import trio
 import qunfs
 from qunfs import processes
 from qunfs.fsck.lagging import settle
-from qunfs.own_types.ids import id_of
+from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.installed import register_all
-from qunfs.protocol.model.messages import Roll
-from qunfs.protocol.model.operation import Registry
-from tests.api.shelf import append, contents, misbehave, put, shelf, whose
+from qunfs.protocol.model.messages import Query, QueryItem, Roll
+from qunfs.protocol.model.operation import Operation, Registry
+from qunfs.protocol.model.packing import pack
+from tests.api.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 
 SOURCE = Path(__file__).with_name("shelf.py").read_text()
+COINS = id_of("shelf", "coins")
+ALL_OF_COINS = pack(("coins", pack([[], {}]), b""))
 
 
 @pytest.fixture(scope="module")
@@ -44,9 +48,9 @@ def defined(folder, source):
     return runpy.run_path(str(folder / "edited.py"))
 
 
-def name_asked_first_of(server):
+def name_asked_first_of(server, stem):
     """Of an object whose preferred quorum begins there."""
-    return next(name for name in (f"{server}-{at}" for at in range(999)) if id_of("shelf", name) % 6 == server)
+    return next(name for name in (f"{stem}{at}" for at in range(999)) if id_of("shelf", name) % 6 == server)
 
 
 async def test_contending_updates_take_effect_once_each_and_in_the_order_of_their_results(cluster):
@@ -89,6 +93,35 @@ async def test_methods_that_misbehave_are_errors_and_harm_neither_object_nor_rep
     assert pids(cluster) == before
 
 
+async def test_a_liar_changes_no_result_and_cannot_have_a_method_blamed(cluster, monkeypatch):
+    name, trials = name_asked_first_of(0, "lied about"), []
+    async with qunfs.connect(cluster) as client:
+        query = client._core.query
+        monkeypatch.setattr(client._core, "query", lambda trial: trials.append(trial) or query(trial))
+        assert [await client.call(two_faced, name) for _ in range(3)] == [1, 2, 3]
+        assert not await client._disagree(trials[-1])
+
+
+async def test_a_method_on_which_replicas_agree_by_chance_leaves_them_alike(cluster):
+    async with qunfs.connect(cluster) as client:
+        for _ in range(5):
+            with suppress(qunfs.MethodError):
+                await client.call(toss, "coins")
+        await client.call(put, "coins", "done")
+        trial = Operation((COINS,), (OWN_TYPE,), contents.trial, shelf._version, ALL_OF_COINS, qunfs.Credentials(0, 0))
+        replies = [await client._core.ask(s, Query((QueryItem((COINS,), (b"",), trial.wire),)), 30) for s in range(6)]
+    results = {(reply.results[0].lts, reply.results[0].answer) for reply in replies}
+    assert len(results) == len(dict(results))
+    assert any(b"done" in answer for _, answer in results)
+
+
+async def test_replicas_that_do_not_know_an_update_say_so_with_the_remedy(cluster, monkeypatch):
+    monkeypatch.setattr(type(put), "commit", "shelf/gone!")
+    async with qunfs.connect(cluster) as client:
+        with pytest.raises(qunfs.OperationRefused, match=r"do not know shelf\.put .*start_cluster"):
+            await client.call(put, "unknown", "a")
+
+
 async def test_wrong_calls_are_errors_that_leave_the_block_as_themselves(cluster):
     for error, arguments in [
         (TypeError, (len, "x")),
@@ -115,7 +148,7 @@ async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_rep
 
 
 async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve_them(cluster):
-    name, file = name_asked_first_of(0), cluster.types_directory(0) / "shelf.py"
+    name, file = name_asked_first_of(0, "kept"), cluster.types_directory(0) / "shelf.py"
     async with qunfs.connect(cluster) as client:
         assert await client.call(append, name, 1) == 1
         processes.kill(cluster, 0)  # the update is in its journal only
@@ -132,7 +165,7 @@ async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve
 
 
 async def test_rebuild_carries_the_objects_fsck_passes_and_dump_says_that_it_leaves_them_out(cluster, tmp_path):
-    name = name_asked_first_of(2)
+    name = name_asked_first_of(2, "rebuilt")
     async with qunfs.connect(cluster) as client:
         await client.call(put, name, "a", 1)
         await settle(client._core, id_of("shelf", name))
