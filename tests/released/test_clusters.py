@@ -17,18 +17,12 @@ from qunfs.driver.registers import open_registers
 from qunfs.fuse_client.journal import JournalFile
 from qunfs.registers import variants
 from tests.released.looking import behind, nfs_server, tree
-from tests.support.programs import PATIENCE_S, QUNFS, needs_fuse
+from tests.support.programs import PATIENCE_S, QUNFS, done, needs_fuse
 
 pytestmark = needs_fuse
 
 AT = 300_000
 """In the second block of a file."""
-
-
-def done(*words):
-    ended = subprocess.run([*QUNFS, *words], capture_output=True, text=True, check=False, timeout=PATIENCE_S)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    return ended.stdout
 
 
 @contextlib.contextmanager

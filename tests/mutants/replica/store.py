@@ -16,7 +16,7 @@ FORMATS = "docs/upgrade.md"
 RULES = "tests/protocol/test_rules_acceptance.py"
 VERSIONS = "tests/store/test_versions.py"
 DAMAGED = "tests/protocol/test_damaged.py"
-RELEASED = "tests/store/test_released.py"
+RELEASED = "tests/released/test_replicas.py"
 
 
 @mutant(

@@ -1,7 +1,7 @@
-"""Makes ``COMMIT.tar.xz`` with the program of a commit: what its replicas leave on disk, and read from it.
+"""Makes ``replicas-COMMIT.tar.xz`` with the program of a commit: what its replicas leave on disk, and read from it.
 
     git worktree add /tmp/released 4934f9b
-    cd /tmp && QUNFS_PURE=1 PYTHONPATH=/tmp/released python .../tests/store/released/make.py 4934f9b
+    cd /tmp && QUNFS_PURE=1 PYTHONPATH=/tmp/released python .../tests/released/make_replicas.py 4934f9b
 
 Six replicas, once closed properly and once killed with a log that the database lacks.  Beside each replica's data lies
 ``read``: for each object its history's records, with the state and the answer that the program finds for each version.
@@ -104,6 +104,6 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as made:
         for kind in ("closed", "killed"):
             make(Path(made) / kind, kind == "killed")
-        target = Path(__file__).with_name(f"{sys.argv[1]}.tar.xz")
+        target = Path(__file__).with_name(f"replicas-{sys.argv[1]}.tar.xz")
         with tarfile.open(target, "w:xz", preset=9) as archive:
             archive.add(made, ".")

@@ -1,4 +1,4 @@
-"""What replicas of earlier commits left on their disks goes on: see ``released/make.py``."""
+"""What replicas of earlier commits left on their disks goes on: see ``make_replicas.py``."""
 
 import tarfile
 from collections.abc import Callable
@@ -26,7 +26,7 @@ Read = dict[int, list[tuple[Candidate, tuple[list[tuple[bytes, bytes]], bytes] |
 
 
 def unpacked(commit: str, directory: Path) -> Path:
-    with tarfile.open(Path(__file__).parent / "released" / f"{commit}.tar.xz") as archive:
+    with tarfile.open(Path(__file__).with_name(f"replicas-{commit}.tar.xz")) as archive:
         archive.extractall(directory)  # noqa: S202 - our own
     return directory
 
