@@ -23,6 +23,8 @@ FILES: Final = 5000
 TRANSACTIONS: Final = 20000
 TRANSACTIONS_MIN: Final = 10
 """PostMark prints a dot per tenth, and divides by zero when a tenth is none."""
+COUNT_MAX: Final = 2**31 - 1
+"""It would silently take a greater number for another one."""
 
 FILE_BYTES: Final = 5250
 TRANSACTION_BYTES: Final = 6500
@@ -174,6 +176,8 @@ def run(
     """
     if transactions < TRANSACTIONS_MIN or files < 1:
         raise LocalError(f"PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
+    if max(files, transactions) > COUNT_MAX:
+        raise LocalError(f"PostMark counts only up to {COUNT_MAX}; give fewer files or transactions")
     program = find_program()
     configuration = scratch / "postmark.conf"
     configuration.write_text(f"set number {files}\nset transactions {transactions}\nrun\nquit\n")

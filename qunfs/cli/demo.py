@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs import native
-from qunfs.cli.bench.postmark import FILES, TRANSACTIONS
+from qunfs.cli.bench.postmark import FILES, FILES_MAX, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
@@ -26,10 +26,10 @@ SETTLE_SECONDS: Final = 1.5
 def demo(
     malevolent: Annotated[int, typer.Option("-b", min=0, metavar="N", help="Malevolent replicas to tolerate.")] = 1,
     durability: DurabilityOption = Durability.ASYNC,
-    files: Annotated[int, typer.Option(min=1, max=10**7, metavar="N", help="Files that PostMark starts with.")] = FILES,
-    transactions: Annotated[
-        int, typer.Option(min=10, max=10**9, metavar="N", help="Transactions on them.")
-    ] = TRANSACTIONS,
+    files: Annotated[
+        int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
+    ] = FILES,
+    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = TRANSACTIONS,
 ) -> None:
     """Show the system at work.
 

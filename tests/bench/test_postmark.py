@@ -88,6 +88,8 @@ def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path
 def test_sizes_that_postmark_cannot_divide_are_refused(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="10 transactions"):
         postmark.run(tmp_path, tmp_path, 10, 9)
+    with pytest.raises(LocalError, match="counts only up to"):
+        postmark.run(tmp_path, tmp_path, 10, 2**32 + 10)
 
 
 def test_a_run_full_of_errors_ends_well_for_postmark_but_not_for_us(tmp_path: Path) -> None:

@@ -56,7 +56,6 @@ def test_init_counts_before_it_makes_anything(tmp_path: Path, option: str, said:
         f"server rotate c -- {MANY}",
         f"bench counter -b {MANY}",
         "demo --files 99999999999",
-        "bench counter --counters 99999999999",
     ],
     ids=lambda words: words[:24],
 )

@@ -8,6 +8,7 @@ import typer
 
 from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption, RepeatOption
 from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.bench.postmark import FILES_MAX
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -15,8 +16,10 @@ def contents(
     parts: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these parts, such as write,read.")] = None,
     faults: OneLevelOption = 1,
     durability: DurabilityOption = Durability.SYNC,
-    files: Annotated[int, typer.Option(min=1, max=10**7, metavar="N", help="Files that PostMark starts with.")] = 500,
-    transactions: Annotated[int, typer.Option(min=10, max=10**9, metavar="N", help="Transactions on them.")] = 1000,
+    files: Annotated[
+        int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
+    ] = 500,
+    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = 1000,
     file_mib: Annotated[
         int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,

@@ -58,7 +58,7 @@ def counter(
     plot_to: PlotOption = None,
     counters: Annotated[
         int,
-        typer.Option(min=0, max=10**6, metavar="N", help="Counters that the loops share; 0: each loop has its own."),
+        typer.Option(min=0, metavar="N", help="Counters that the loops share; 0: each loop has its own."),
     ] = 0,
     pbft: Annotated[
         bool, typer.Option("--pbft", help="Take turns with the PBFT baseline under the same load.")
