@@ -4,37 +4,18 @@ import pickle
 import subprocess
 import sys
 from importlib import import_module
-from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
-from qunfs import cluster
 from qunfs.bench.system import temporary_directory
 from qunfs.driver import client
 from qunfs.net.driver import QuClient, open_client
-from qunfs.nfs.service import MetadataService
-from qunfs.objects import REGISTRY
 
 
 def test_the_driver_is_found_in_its_old_place_too() -> None:
     assert open_client is client.open_client
     assert QuClient is client.QuClient
-
-
-def test_the_rest_of_the_public_interface_is_where_it_was() -> None:
-    assert callable(cluster.load)
-    assert callable(MetadataService.create)
-    assert REGISTRY.find("counter.increment", 1) is not None
-
-
-def test_every_name_of_the_release_is_found() -> None:
-    missing = []
-    for line in (Path(__file__).parent / "names-4934f9b.txt").read_text().splitlines()[1:]:
-        module, *names = line.split()
-        found = import_module(module)
-        missing += [f"{module}.{name}" for name in names if not hasattr(found, name)]
-    assert missing == []
 
 
 @pytest.mark.parametrize(
@@ -87,12 +68,6 @@ def test_pickles_and_patches_find_what_moved_below_qunfs() -> None:
     assert pickle.loads(b"cbench.system\nSystem\n.") is system.System  # noqa: S301
     with patch("bench.system.mount") as patched:
         assert system.mount is patched
-
-
-@pytest.mark.pure
-def test_a_parameter_is_taken_by_its_old_name() -> None:
-    running = import_module("qunfs.protocol.updating").update(means="the context", call=None)
-    assert running.gi_frame.f_locals["context"] == "the context"
 
 
 PROGRAM = """

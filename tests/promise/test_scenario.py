@@ -1,0 +1,18 @@
+"""Today's exit codes, JSON keys and metrics against the records of the releases."""
+
+import pytest
+
+from qunfs.bench.system import temporary_directory
+from tests.promise import exceptions, scenario
+from tests.promise.records import RELEASES, read
+
+
+@pytest.fixture(scope="module")
+def today():
+    with temporary_directory() as place:
+        return scenario.run(place)
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_cluster_shows_all_that_it_did(release: str, today) -> None:
+    assert sorted(scenario.breaks(read(release, "scenario"), today)) == exceptions.of(release, exceptions.SCENARIO)

@@ -1,0 +1,36 @@
+"""Today's command lines and Python against the records of the releases."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.promise import commands, exceptions, names, signatures
+from tests.promise.records import RELEASES, read
+
+each_release = pytest.mark.parametrize("release", RELEASES)
+
+
+def test_both_releases_are_recorded() -> None:
+    assert {"4934f9b", "51d6617"} <= set(RELEASES)
+
+
+@each_release
+def test_every_command_line_means_the_same(release: str) -> None:
+    recorded = read(release, "commands")
+    scripts = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]["scripts"]
+    today = commands.described(scripts, commands.modules_in(recorded))
+    assert sorted(commands.breaks(recorded, today)) == exceptions.of(release, exceptions.COMMANDS)
+
+
+@pytest.mark.pure
+@each_release
+def test_every_call_of_what_is_shown_or_exported_binds_the_same(release: str) -> None:
+    recorded = read(release, "python")
+    today = names.described_again(recorded)
+    assert sorted(signatures.breaks(recorded, today)) == exceptions.of(release, exceptions.PYTHON)
+
+
+@each_release
+def test_every_inner_name_is_in_its_old_place(release: str) -> None:
+    assert list(names.missing(read(release, "names"))) == []
