@@ -46,9 +46,9 @@ class Adopting(World):
         """Nothing gets from one server to another before."""
         super().__init__(quorums, liars, silent)
 
-    def _carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
+    def carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
         wait = max(0.0, self.cut_until - self.clock.now) if origin.is_server else 0.0
-        super()._carry(server, origin, payload, delay + wait)
+        super().carry(server, origin, payload, delay + wait)
 
     def _told(self, _server: int, send: Send) -> None:
         reply = parse_reply_untrusted(send.payload, ((number_untrusted(send.payload),),), self.quorums.n)[1]
@@ -58,7 +58,7 @@ class Adopting(World):
     def adopt(self, records: Sequence[Candidate]) -> None:
         """Ask for all of these at once."""
         for record in records:
-            self._carry(5, Origin(False, ALONE, 0), Adopt(record, 0b11011).pack(record.objects[0]))
+            self.carry(5, Origin(False, ALONE, 0), Adopt(record, 0b11011).pack(record.objects[0]))
 
     def made(self, obj: int, after: Candidate = ZERO) -> Candidate:
         """Servers 0 to 4 have made another version of an object."""

@@ -185,7 +185,7 @@ def play(case: Case) -> int:
     trips = [world.run(what, objects, most)[0] for what in (case.what, "update", case.what)]
     if case.then_crash:
         world.liar_says = None
-        world.silent = frozenset(Random(case.seating).sample(world.live, world.quorums.t))
+        world.down = frozenset(Random(case.seating).sample(world.live, world.quorums.t))
         trips += [world.run(what, objects, most)[0] for what in (case.what, "update")]
     return max(trips)
 

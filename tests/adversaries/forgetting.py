@@ -1,25 +1,22 @@
 """A stage on which servers lose their disks, and the schedule says when what they ask about their past arrives."""
 
 from collections.abc import Callable, Sequence
-from random import Random
 
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, Type
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
-from qunfs.protocol.model.quorum import ThresholdQuorums, threshold
+from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
 from qunfs.protocol.replica.startup import Stage as Begun
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.stage import Stage
-from tests.protocol.scripted import CREDENTIALS, ISOLATED, RIGHTS
-from tests.simulation.objects import LEDGER, SIMULATED, pack, unpack
-from tests.simulation.oracles import Oracles
+from tests.protocol.scripted import ISOLATED
+from tests.simulation.objects import unpack
 from tests.simulation.watched import WatchedStore
+from tests.support.harness import Harness, fetching, peer_of
 
 Mail = Callable[[int, int, bytes], bytes | None]
 """What arrives of what one server sends another; None when it is lost."""
@@ -59,40 +56,17 @@ def without(*servers: int) -> Mail:
     return lambda sender, receiver, payload: None if sender in servers or receiver in servers else payload
 
 
-class Clocked(Replica):
-    """A server with a clock of its own."""
-
-    ahead_s = 0.0
-
-    def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
-        return super().step(origin, payload, now, wall_ns + int(self.ahead_s * 1e9))
-
-    def tick(self, now: float, wall_ns: int) -> list[Send]:
-        return super().tick(now, wall_ns + int(self.ahead_s * 1e9))
-
-
 class Forgetting(Stage):
     """Benign servers only.  What they ask each other about their past waits for :meth:`go`."""
 
     def __init__(self, objects: Sequence[int], b: int, t: int) -> None:
         self.ahead_s = 0.0
         """How far clocks have been set since; monotonic ones go on."""
-        super().__init__(objects)
-        self.quorums: ThresholdQuorums = threshold(b, t)
-        n = self.quorums.n
-        chance = Random(1)
-        keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
-        self.keys = [{j: keys[min(i, j), max(i, j)] for j in range(n)} for i in range(n)]
-        self.benign = range(n)
-        self.oracles = Oracles(self.quorums, objects, [])
-        self.authenticators = [Authenticator(i, self.keys[i]) for i in range(n)]
-        self.rows = [MemoryRows() for _ in range(n)]
-        self.stores, self.replicas = {}, {}
+        self.rows = [MemoryRows() for _ in range(threshold(b, t).n)]
         self._waiting: list[tuple[int, int, bytes]] = []
         self._counts: set[int] = set()
         """Those that have lost their disk, while what they said before may still count."""
-        for server in self.benign:
-            self.start(server)
+        super().__init__(objects, t, b, liar=False)
         self.go(1.0)
 
     @property
@@ -105,19 +79,15 @@ class Forgetting(Stage):
 
     # ---- servers that start
 
-    def start(self, server: int, ahead_s: float = 0.0) -> Clocked:
+    def start(self, server: int, ahead_s: float = 0.0) -> Replica:
         """A server starts with what is on its disk; what was on its way to it or from it is lost.
 
         Its clock is so much ahead of all others.
         """
         self._waiting = [item for item in self._waiting if server not in item[:2]]
-        self.authenticators[server] = Authenticator(server, self.keys[server])
-        self.stores[server] = WatchedStore(self.rows[server], DEFAULT_LIMITS)
-        rights = dict.fromkeys(range(1, 30), RIGHTS)
-        replica = Clocked(server, self.quorums, self.authenticators[server], SIMULATED, self.stores[server], rights)
-        replica.ahead_s = ahead_s
+        self.skews[server] = ahead_s
+        replica = self.start_on(server, WatchedStore(self.rows[server], DEFAULT_LIMITS))
         replica.begin()
-        self.replicas[server] = replica
         return replica
 
     def put_back(self, server: int, rows: MemoryRows) -> None:
@@ -135,7 +105,7 @@ class Forgetting(Stage):
     def mark_time(self, server: int) -> None:
         """What a server does every few seconds."""
         self._post(server, self.replicas[server].mark_time(self.now))
-        self._commit(server)
+        self.commit(server)
 
     def is_whole(self, server: int) -> bool:
         """Whether it knows all that it should."""
@@ -152,51 +122,36 @@ class Forgetting(Stage):
         """Let time pass, and what servers ask about their past arrive."""
         until = self.now + seconds
         while self.now < until:
-            for server, replica in self.replicas.items():
-                self._post(server, replica.tick(self.now, self.wall_ns))
-                self._commit(server)
+            for server in self.replicas:
+                self._post(server, self.tick(server))
             for _ in range(50):
                 waiting, self._waiting = self._waiting, []
                 for sender, receiver, payload in waiting:
                     arrived = mail(sender, receiver, payload)
                     if arrived is not None:
-                        self._post(receiver, self._step(receiver, Origin(True, sender, 0), arrived))
+                        self._post(receiver, self.step(receiver, Origin(True, sender, 0), arrived))
                 if not self._waiting:
                     break
             self.now += 0.1
 
     def _post(self, sender: int, sends: Sequence[Send]) -> None:
-        for send in sends:
-            if send.origin is None or send.origin.is_server:
-                self._waiting.append(
-                    (sender, send.server if send.origin is None else send.origin.principal, send.payload)
-                )
+        self._waiting += [(sender, peer, send.payload) for send in sends if (peer := peer_of(send)) is not None]
 
     def post(self, sender: int, receiver: int, payload: bytes) -> None:
         """One server sends another something that it would not send by itself."""
         self._waiting.append((sender, receiver, payload))
 
     def deliver(self, server: int, origin: Origin, payload: bytes) -> list[bytes]:
-        """Step a replica and whoever it asks for an object; the payloads that go back to the origin."""
-        replies: list[bytes] = []
-        waiting = [(server, origin, payload)]
-        for _ in range(20):
-            while waiting:
-                at, whence, message = waiting.pop(0)
-                for send in self._step(at, whence, message):
-                    if send.origin == origin:
-                        replies.append(send.payload)
-                    elif send.payload[0] in _PAST:
-                        self._post(at, [send])
-                    else:
-                        to = send.server if send.origin is None else send.origin.principal
-                        waiting.append((to, Origin(True, at, 0), send.payload))
-            if replies:
-                break
-        return replies
+        """No time passes."""
+        return Harness.deliver(self, server, origin, payload)
 
-    def _commit(self, server: int) -> None:
-        super()._commit(server)
+    def passes(self, sender: int, receiver: int, payload: bytes) -> bool:
+        if payload[0] in _PAST:
+            self.post(sender, receiver, payload)
+        return payload[0] not in _PAST
+
+    def commit(self, server: int) -> None:
+        super().commit(server)
         self.replicas[server].news()
         beginning, oracles = self.replicas[server]._beginning, self.oracles
         if server in self._counts and (beginning is None or beginning.stage is Begun.LEARNING):
@@ -213,7 +168,7 @@ class Forgetting(Stage):
         self, kind: Kind, objects: Sequence[int], shown: Sequence[int], to: Sequence[int], client: int = 1
     ) -> Candidate:
         """Have servers accept a request that shows what some of them have now; its record."""
-        return self.take(self.ask(kind, [self.shown(obj, shown) for obj in objects], client), to)
+        return self.take(self.showing(kind, [self.shown(obj, shown) for obj in objects], client), to)
 
     def held(self, obj: int) -> dict[int, ReplicaHistory]:
         """What each server has of an object."""
@@ -223,24 +178,15 @@ class Forgetting(Stage):
         """A correct client that reaches only these servers and has begun to read a ledger."""
         client = self.client()
         for server in servers:
-            client.connected(server, self.now)
-            greeting = self.replicas[server].greeting()
-            if greeting:
-                client.receive(server, greeting, self.now)
-        client.submit_query([Call("ledger.fetch", ((obj, LEDGER),), pack(None), CREDENTIALS)], self.now)
+            self.connect(client, [server])
+            self.greet(client, [server])
+        client.submit_query([fetching([obj])], self.now)
         return client
 
-    def finish(self, client: Client) -> int:
-        """Carry its messages until it is done; the round trips it took."""
-        return self._finish(client, 0)
-
-    def carry(self, client: Client, to: Sequence[int]) -> None:
+    def serve(self, client: Client, to: Sequence[int]) -> None:
         """Have some servers answer what a client asks them, as long as it asks."""
-        while client.rpc.outgoing:
-            outgoing, client.rpc.outgoing = client.rpc.outgoing, []
-            for server, payload in outgoing:
-                for reply in self.deliver(server, Origin(False, ISOLATED, 2), payload) if server in to else ():
-                    client.receive(server, reply, self.now)
+        while self.exchange(client, lambda s, payload: self._answer(s, ISOLATED, payload) if s in to else ()):
+            pass
 
     def greet(self, client: Client, servers: Sequence[int]) -> None:
         """Have servers tell a client which lives they know of."""
@@ -252,13 +198,5 @@ class Forgetting(Stage):
     def entries(self, servers: Sequence[int], obj: int) -> list[tuple[bytes, ...]]:
         """What a correct client reads that reaches these servers only."""
         client = self.reader(servers, obj)
-        for _ in range(1000):
-            self.carry(client, servers)
-            if client.completions:
-                (answer,) = client.completions.pop().result
-                return list(unpack(answer.value))
-            due = client.next_tick()
-            assert due is not None
-            self.now = max(self.now, due)
-            client.tick(self.now)
-        raise AssertionError("the client waits for ever")
+        (answer,) = self.result(client, lambda s, payload: self._answer(s, ISOLATED, payload) if s in servers else ())
+        return list(unpack(answer.value))

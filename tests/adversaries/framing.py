@@ -89,8 +89,8 @@ class UnevenWorld(World):
         order = [*self.liars, *self.correct]
         self._nearest = order if fast else order[::-1]
 
-    def _carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
-        super()._carry(server, origin, payload, delay * (1 + self._nearest.index(server) / self.quorums.n / 10))
+    def carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
+        super().carry(server, origin, payload, delay * (1 + self._nearest.index(server) / self.quorums.n / 10))
 
 
 class Framers:

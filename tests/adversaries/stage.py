@@ -1,22 +1,16 @@
 """A stage for hand-made schedules: benign replicas as they are, and a liar whose histories the schedule makes up."""
 
 from collections.abc import Collection, Mapping, Sequence
-from random import Random
 
 from qunfs.protocol.client.query_rule import Fresh, Named, Unsettled, judge
-from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.classify import Request
-from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.history import Candidate, LogicalTimestamp, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.state_machine import Replica
-from qunfs.protocol.store.interface import MemoryRows
-from tests.protocol.scripted import RIGHTS, Scripted
-from tests.simulation.objects import SIMULATED, entries, pack, unpack
-from tests.simulation.oracles import Oracles
-from tests.simulation.watched import WatchedStore
+from tests.protocol.scripted import Scripted
+from tests.simulation.objects import entries, pack, unpack
 from tests.support.records import view_of
 
 
@@ -26,21 +20,9 @@ class Stage(Scripted):
     One of ``t`` faulty servers lies, the last; the others are only slow.
     """
 
-    def __init__(self, objects: Sequence[int], t: int = 1) -> None:
-        super().__init__(objects)
-        self.quorums = threshold(1, t)
-        n = self.quorums.n
-        chance = Random(1)
-        keys = {(i, j): chance.randbytes(32) for i in range(n) for j in range(i, n)}
-        self.authenticators = [Authenticator(i, {j: keys[min(i, j), max(i, j)] for j in range(n)}) for i in range(n)]
-        self.liar = n - 1
-        self.benign = range(n - 1)
-        self.oracles = Oracles(self.quorums, objects, [self.liar])
-        self.stores = {i: WatchedStore(MemoryRows(), DEFAULT_LIMITS) for i in self.benign}
-        rights = dict.fromkeys(range(1, 30), RIGHTS)
-        self.replicas = {
-            i: Replica(i, self.quorums, self.authenticators[i], SIMULATED, self.stores[i], rights) for i in self.benign
-        }
+    def __init__(self, objects: Sequence[int], t: int = 1, b: int = 1, liar: bool = True) -> None:
+        super().__init__(objects, liar, threshold(b, t))
+        self.liar = self.quorums.n - 1
 
     def shown(self, obj: int, servers: Sequence[int], lie: ReplicaHistory | None = None) -> ObjectHistorySet:
         """The histories of some servers as they are now, with ``lie`` for that of the liar."""
@@ -50,19 +32,6 @@ class Stage(Scripted):
         """Histories that servers had at some time, with ``lie`` for that of the liar."""
         shown = dict(histories) if lie is None else {**histories, self.liar: lie}
         return view_of(obj, shown)
-
-    def ask(
-        self,
-        kind: Kind,
-        views: Sequence[ObjectHistorySet],
-        client: int = 1,
-        evidence: Sequence[ObjectHistorySet] = (),
-    ) -> Request:
-        """A request that shows just that."""
-        objects = [view.obj for view in views]
-        operation = self.operation(objects) if kind is Kind.METHOD else None
-        session = bytes(16) if operation is None else operation.session
-        return Request(kind, client, session, operation, tuple(views), tuple(evidence))
 
     def take(self, request: Request, to: Sequence[int]) -> Candidate:
         """Have benign servers accept a request; its record."""

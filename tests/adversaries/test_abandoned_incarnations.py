@@ -19,8 +19,9 @@ from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.forgetting import Forgetting, heard_by_one, without
-from tests.protocol.scripted import CREDENTIALS, A
+from tests.protocol.scripted import A
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 
 METHOD = Kind.METHOD
 
@@ -83,13 +84,13 @@ def test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed() -> N
     stage.oracles.touched[b"new"] = (A,)
     call = Call("ledger.append", ((A, LEDGER),), pack((b"new", None)), CREDENTIALS, A, fresh=frozenset((A,)))
     client.submit_update(call, stage.now)
-    stage.carry(client, [6])
+    stage.serve(client, [6])
     stage.lose(6)
     client.disconnected(6, stage.now)
     stage.go(0.3, lambda _sender, _receiver, payload: None if payload[0] == Type.LIVES_REPLY else payload)
     stage.go(3.0)
     stage.greet(client, range(6))
-    stage.carry(client, range(4))
+    stage.serve(client, range(4))
     assert not client.completions or stage.entries(range(2, 7), A) == [(b"new",)]
 
 
@@ -176,7 +177,7 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     stage.go(3.0)
     assert stage.is_whole(3)
     client = _appends(stage, [0, 1, 3], fresh=True)
-    stage.carry(client, [3])
+    stage.serve(client, [3])
     for _ in range(3):
         stage.mark_time(3)
         stage.go(10.0)
@@ -184,5 +185,5 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     _starts_with(stage, 3, below)
     stage.greet(client, [0, 1])
     client.tick(stage.now)
-    stage.carry(client, [0, 1])
+    stage.serve(client, [0, 1])
     assert not client.completions or stage.entries([0, 2, 3], A) == [(b"new",)]

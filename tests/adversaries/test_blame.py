@@ -41,8 +41,9 @@ from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.service import Service, Stumbled
 from qunfs.server.store import open_store
 from tests.adversaries.forgetting import Forgetting
-from tests.protocol.scripted import CREDENTIALS, ISOLATED, A, B
+from tests.protocol.scripted import ISOLATED, A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import method_at
 
 METHOD = Kind.METHOD
@@ -135,7 +136,7 @@ def test_what_was_said_before_a_server_got_other_keys_is_held_against_nobody() -
     client.connected(5, stage.now)
     for server, reply in slow:
         client.receive(server, reply, stage.now)
-    stage.carry(client, range(6))
+    stage.serve(client, range(6))
     assert client.completions.pop().error is None
     stage.oracles.touched[b"new"] = (B,)
     call = Call("ledger.append", ((B, LEDGER),), pack((b"new", None)), CREDENTIALS, B)
@@ -151,7 +152,7 @@ def test_what_a_server_said_in_an_earlier_life_is_held_against_nobody() -> None:
     stage = Forgetting([A], b=1, t=1)
     stage.do(METHOD, [A], range(5), range(6))
     client = stage.reader(range(6), A)
-    stage.carry(client, range(5))
+    stage.serve(client, range(5))
     for liar in (0, 1):
         name = b"by %d" % liar
         stage.oracles.touched[name] = (A,)

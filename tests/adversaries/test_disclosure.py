@@ -12,10 +12,9 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, TOPOLOGY, type_of
 from qunfs.objects.receipts import METHODS, ONCE
-from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp, ObjectHistorySet
+from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp
 from qunfs.protocol.model.lease import TAKE, new_lease, object_of, pass_for_all
 from qunfs.protocol.model.messages import (
     Adopt,
@@ -30,18 +29,14 @@ from qunfs.protocol.model.messages import (
     Sync,
     Type,
     Vouch,
-    pack_update,
-    pack_update_body,
 )
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials, MethodClass, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.quorum import servers_of
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin
 from tests.delegation.calls import DIR, FILE, NEW, SERVERS, USER, file, setxattr
 from tests.delegation.stage import Actor, Stage
-from tests.support.records import view_of
 
 ROOT_OF_CONTENTS, TARGET, XATTR, NAME = b"\0" + b"R" * 32, b"a secret target", b"a secret value", b"a secret name"
 SECRETS = {ROOT_OF_CONTENTS, TARGET, XATTR, NAME}
@@ -126,11 +121,11 @@ class Spy:
         self.stage, self.credentials, self.victim = stage, credentials, victim
         self.heard: list[bytes] = []
         self.sent: set[int] = set()
-        self.reply_s = 0.0
         self._origin = Origin(False, SPY, len(stage.actors))
         self._sessions = count(1)
         stage.actors.append(self)
-        for replica in stage.replicas:
+        stage.listeners[self._origin] = self.receive
+        for replica in stage.replicas.values():
             replica._rights = {**replica._rights, SPY: rights}
 
     def receive(self, _server: int, payload: bytes) -> None:
@@ -142,7 +137,7 @@ class Spy:
     def send(self, server: int, payload: bytes) -> None:
         self.sent.add(payload[0])
         try:
-            self.stage.deliver(server, self._origin, payload)
+            self.stage.arrive(server, self._origin, payload)
         except MalformedMessage:
             return
         self.stage.wait(0.03)  # below every rate
@@ -202,20 +197,11 @@ class Spy:
         self, kind: Kind, objects: tuple[int, ...], operation: Operation | None, to: range, shown: range = range(1, 6)
     ) -> None:
         """Sent twice, so that it is also a repeat."""
-        replicas = self.stage.replicas
-        views: list[ObjectHistorySet] = [
-            view_of(obj, {server: replicas[server].store.history(obj) for server in shown}) for obj in objects
-        ]
+        views = [self.stage.view(obj, shown) for obj in objects]
         session = bytes(16) if operation is None else operation.session
-        body = pack_update_body(Request(kind, SPY, session, operation, tuple(views)))
-        vectors = [
-            replicas[issuer]._authenticator.tags(view.obj, history).vector
-            for view in views
-            for history, mask in view.groups
-            for issuer in servers_of(mask)
-        ]
+        request = Request(kind, SPY, session, operation, tuple(views))
         for server in [*to, to[0]]:
-            self.send(server, pack_update(1, body, b"".join([column(vector, server) for vector in vectors])))
+            self.send(server, self.stage.signed(request, server, 1))
 
 
 BY_ID_ALONE = {("attr.readlink", LINK), (TAKE, LINK)}

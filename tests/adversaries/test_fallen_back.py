@@ -17,30 +17,30 @@ def test_a_copy_of_what_was_established_since_its_barrier_takes_nothing_away() -
     takes it for lost, and has it skipped on C too.
     """
     stage = Stage([A, B, C], t=2)
-    h = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, range(7)), stage.shown(C, range(7))]), range(6))
-    on_c = stage.take(stage.ask(Kind.BARRIER, [stage.shown(C, range(1, 8))]), EVERYBODY)
+    h = stage.take(stage.showing(Kind.METHOD, [stage.shown(A, range(7)), stage.shown(C, range(7))]), range(6))
+    on_c = stage.take(stage.showing(Kind.BARRIER, [stage.shown(C, range(1, 8))]), EVERYBODY)
     old_c = {server: stage.stores[server].history(C) for server in EVERYBODY}
     on_a, on_b = stage.shown(A, range(6), history_of(ZERO, h)), stage.shown(B, range(7))
-    e = stage.take(stage.ask(Kind.METHOD, [on_a, on_b]), [2, 3, 4])
-    barrier = stage.take(stage.ask(Kind.BARRIER, [stage.shown(A, range(7)), stage.shown(B, range(7))]), EVERYBODY)
+    e = stage.take(stage.showing(Kind.METHOD, [on_a, on_b]), [2, 3, 4])
+    barrier = stage.take(stage.showing(Kind.BARRIER, [stage.shown(A, range(7)), stage.shown(B, range(7))]), EVERYBODY)
     with_e = [
         stage.shown(A, range(6), history_of(h, e, barrier)),
         stage.shown(B, range(6), history_of(ZERO, e, barrier)),
     ]
     old = {server: stage.stores[server].history(A) for server in EVERYBODY}
-    renewed = stage.take(stage.ask(Kind.COPY, with_e), range(2, 8))
+    renewed = stage.take(stage.showing(Kind.COPY, with_e), range(2, 8))
     assert stage.oracles.established[A][-1] == renewed
 
     proof = stage.shown(A, range(2, 8), history_of(h, barrier, renewed))
-    stage.send(stage.ask(Kind.COPY, with_e, client=5, evidence=[proof]), [0])
-    stage.send(stage.ask(Kind.BARRIER, [stage.shown(B, [0, *range(2, 8)])]), [0, *range(2, 8)])
-    stage.send(stage.ask(Kind.COPY, [stage.shown(B, [0, *range(2, 8)])], evidence=[proof]), [0])
+    stage.send(stage.showing(Kind.COPY, with_e, client=5, evidence=[proof]), [0])
+    stage.send(stage.showing(Kind.BARRIER, [stage.shown(B, [0, *range(2, 8)])]), [0, *range(2, 8)])
+    stage.send(stage.showing(Kind.COPY, [stage.shown(B, [0, *range(2, 8)])], evidence=[proof]), [0])
 
     without_h = {0: stage.stores[0].history(A), **{s: old[s] for s in (1, 2, 5, 6, 7)}}
     lie = history_of(ZERO, barrier)
-    stage.send(stage.ask(Kind.COPY, [stage.of(A, without_h, lie)]), [1])
+    stage.send(stage.showing(Kind.COPY, [stage.of(A, without_h, lie)]), [1])
     without_h = {1: stage.stores[1].history(C), **{s: old_c[s] for s in (2, 3, 4, 6, 7)}}
-    stage.send(stage.ask(Kind.COPY, [stage.of(C, without_h, history_of(ZERO, on_c))]), EVERYBODY)
+    stage.send(stage.showing(Kind.COPY, [stage.of(C, without_h, history_of(ZERO, on_c))]), EVERYBODY)
     assert stage.oracles.entries(C) == (b"x1",)
 
 
@@ -53,30 +53,30 @@ def test_a_method_on_what_was_established_since_a_barrier_takes_nothing_away() -
     """
     stage = Stage([A, B, C], t=3)
     everybody = range(11)
-    h = stage.take(stage.ask(Kind.METHOD, [stage.shown(A, range(9)), stage.shown(C, range(9))]), range(8))
-    on_c = stage.take(stage.ask(Kind.BARRIER, [stage.shown(C, range(2, 11))]), everybody)
+    h = stage.take(stage.showing(Kind.METHOD, [stage.shown(A, range(9)), stage.shown(C, range(9))]), range(8))
+    on_c = stage.take(stage.showing(Kind.BARRIER, [stage.shown(C, range(2, 11))]), everybody)
     old_c = {server: stage.stores[server].history(C) for server in everybody}
     with_h = stage.shown(A, range(8), history_of(ZERO, h))
-    k = stage.take(stage.ask(Kind.METHOD, [with_h, stage.shown(B, range(9))]), [1, 3, 4, 5])
+    k = stage.take(stage.showing(Kind.METHOD, [with_h, stage.shown(B, range(9))]), [1, 3, 4, 5])
     with_k = stage.shown(A, range(8), history_of(h, k))
-    to_barrier = stage.ask(Kind.BARRIER, [stage.shown(A, range(1, 10)), stage.shown(B, range(1, 10))])
+    to_barrier = stage.showing(Kind.BARRIER, [stage.shown(A, range(1, 10)), stage.shown(B, range(1, 10))])
     barrier = stage.take(to_barrier, range(1, 11))
     old = {server: stage.stores[server].history(A) for server in everybody}
     under = [
         stage.shown(A, range(1, 9), history_of(h, k, barrier)),
         stage.shown(B, range(1, 9), history_of(ZERO, k, barrier)),
     ]
-    renewed = stage.take(stage.ask(Kind.COPY, under), range(3, 11))
+    renewed = stage.take(stage.showing(Kind.COPY, under), range(3, 11))
     assert stage.oracles.established[A][-1] == renewed
 
     proof = stage.shown(A, range(3, 11), history_of(h, barrier, renewed))
-    stage.send(stage.ask(Kind.COPY, under[:1], evidence=[proof]), [1])
+    stage.send(stage.showing(Kind.COPY, under[:1], evidence=[proof]), [1])
     based = stage.shown(A, [1], history_of(k, barrier))
-    stage.send(stage.ask(Kind.METHOD, [with_k], evidence=[based]), [0])
+    stage.send(stage.showing(Kind.METHOD, [with_k], evidence=[based]), [0])
     stage.send(to_barrier, [0])
 
     without_h = {0: stage.stores[0].history(A), **{s: old[s] for s in (2, 3, 6, 7, 8, 9, 10)}}
-    stage.send(stage.ask(Kind.COPY, [stage.of(A, without_h, history_of(ZERO, barrier))]), [2])
+    stage.send(stage.showing(Kind.COPY, [stage.of(A, without_h, history_of(ZERO, barrier))]), [2])
     without_h = {2: stage.stores[2].history(C), **{s: old_c[s] for s in (3, 4, 5, 6, 8, 9, 10)}}
-    stage.send(stage.ask(Kind.COPY, [stage.of(C, without_h, history_of(ZERO, on_c))]), everybody)
+    stage.send(stage.showing(Kind.COPY, [stage.of(C, without_h, history_of(ZERO, on_c))]), everybody)
     assert stage.oracles.entries(C) == (b"x1",)

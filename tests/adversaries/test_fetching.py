@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.history import (
     ZERO,
@@ -23,21 +22,19 @@ from qunfs.protocol.model.messages import (
     Sync,
     SyncReply,
     Type,
-    pack_update,
-    pack_update_body,
 )
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted
-from qunfs.protocol.model.quorum import servers_of, threshold
+from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
-from qunfs.protocol.replica.state_machine import Origin, Replica
+from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.server.store import open_store
 from tests.adversaries.adopting import FILES, Adopting, Waiting
-from tests.adversaries.alone_world import ALONE, CLIENTS, World
+from tests.adversaries.alone_world import ALONE, World
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.contention import RIVAL
-from tests.protocol.scripted import RIGHTS, A
-from tests.simulation.objects import SIMULATED, pack
+from tests.protocol.scripted import A
+from tests.simulation.objects import pack
 from tests.store.disks import disk, fill
 from tests.support.records import method_at
 
@@ -170,7 +167,7 @@ def test_nobody_is_put_off_because_what_it_repairs_has_lost_meanwhile() -> None:
                 lost.append(world.history(1, obj).latest)
         assert world.history(1, obj).head.src == record.lt
     for record in lost:
-        world._carry(5, client, Adopt(record, 0b111).pack(record.objects[0]))
+        world.carry(5, client, Adopt(record, 0b111).pack(record.objects[0]))
     world.quiet()
     world.clock.now += 2.0
     world.statuses.clear()
@@ -210,9 +207,8 @@ def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(t
             store.set_note(b"%d" % store.checkpoints, bytes(50_000))
             store.commit()
         world = World(threshold(1), [])
-        rights = dict.fromkeys(range(1, CLIENTS), RIGHTS)
         world.stores[5] = store
-        world.replicas[5] = Replica(5, world.quorums, world.authenticators[5], SIMULATED, store, rights)
+        world.start_on(5, store)
         world.replicas[5].room = Room.LOW
         _make(world, OTHERS)
 
@@ -239,22 +235,20 @@ def test_what_is_kept_for_others_is_there_after_a_restart() -> None:
         stage.do(METHOD, [A], range(5), range(6))
     old = stage.stores[0].history(A).head.src
     stage.do(METHOD, [A], range(5), range(1, 6))
-    update = stage.ask(METHOD, [stage.shown(A, range(1, 6))])
-    ((history, mask),) = update.views[0].groups
-    macs = [column(stage.authenticators[issuer].tags(A, history).vector, 0) for issuer in servers_of(mask)]
-    asked = stage._step(0, Origin(False, 1, 1), pack_update(7, pack_update_body(update), b"".join(macs)))
+    update = stage.showing(METHOD, [stage.shown(A, range(1, 6))])
+    asked = stage.step(0, Origin(False, 1, 1), stage.signed(update, 0))
     late = [
         (send.server, reply.payload)
         for send in asked
-        for reply in stage._step(send.server, Origin(True, 0, 0), send.payload)
+        for reply in stage.step(send.server, Origin(True, 0, 0), send.payload)
     ]
     stage.replicas[0].limits = replace(DEFAULT_LIMITS, sync_chunk_bytes=1)
-    stage._step(0, Origin(True, 5, 0), Sync(A, ZERO_TIMESTAMP, old, b"", whole=True).pack(1))
+    stage.step(0, Origin(True, 5, 0), Sync(A, ZERO_TIMESTAMP, old, b"", whole=True).pack(1))
     stage.do(METHOD, [A], range(1, 6), range(1, 6))
     for _ in range(45):
         stage.do(METHOD, [A], range(1, 6), range(6))
     for server, payload in late:
-        stage._step(0, Origin(True, server, 0), payload)
+        stage.step(0, Origin(True, server, 0), payload)
     history = stage.stores[0].history(A)
     stage.start(0)
     assert stage.stores[0].damaged == set()

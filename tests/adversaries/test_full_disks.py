@@ -29,8 +29,9 @@ from qunfs.protocol.model.quorum import threshold
 from tests.adversaries.adopting import FILES
 from tests.adversaries.alone_world import World, bound
 from tests.adversaries.forgetting import Forgetting
-from tests.protocol.scripted import CREDENTIALS, ISOLATED, A, Scripted, altered
+from tests.protocol.scripted import ISOLATED, A, Scripted, altered
 from tests.simulation.objects import pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import history_of, method_at, view_of
 
 METHOD = Kind.METHOD
@@ -150,7 +151,7 @@ def test_who_makes_an_object_of_its_own_is_told_that_there_is_no_room() -> None:
     for server in range(6):
         client.receive(server, LivesReply((0,) * 6, is_short=True).pack(), 0.0)
     while not client.completions:
-        world._flush(client)
+        world.flush(client)
         assert client.rpc.counters["round_trips"] < bound(world.quorums, [A])
         world.go_on(client)
     assert isinstance(client.completions[0].error, NoRoom)
@@ -172,7 +173,7 @@ def test_who_has_begun_to_make_something_is_told_that_there_is_no_room_while_a_s
     client.submit_update(Call("make", ((A, "file"),), NO_ARGUMENT, CREDENTIALS, A, fresh=frozenset((A,))), 0.0)
     is_told = False
     while not client.completions:
-        world._flush(client)
+        world.flush(client)
         if not is_told and world.history(0, A) != ZERO_HISTORY:
             is_told = True
             for server in range(1, 5):

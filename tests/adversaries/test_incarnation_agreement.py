@@ -18,8 +18,9 @@ from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.forgetting import Forgetting, announces, cut, without
-from tests.protocol.scripted import CREDENTIALS, A, B
+from tests.protocol.scripted import A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 
 METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
 
@@ -56,7 +57,7 @@ def test_a_server_that_is_not_told_of_a_new_life_does_not_go_by_the_old_one() ->
     stage = Forgetting([A, B], b=0, t=2)
     stage.do(METHOD, [A], range(5), range(7))
     stage.do(METHOD, [B], range(5), range(7))
-    both = stage.ask(METHOD, [stage.shown(A, range(5)), stage.shown(B, range(5))])
+    both = stage.showing(METHOD, [stage.shown(A, range(5)), stage.shown(B, range(5))])
     stage.take(both, [5, 6])
     old = stage.held(A)[6]
     mac = column(stage.authenticators[6].tags(A, old).vector, 5)
@@ -65,7 +66,7 @@ def test_a_server_that_is_not_told_of_a_new_life_does_not_go_by_the_old_one() ->
     assert stage.is_whole(6)
     stage.take(both, [0, 1, 2])
     now = stage.held(A)
-    on_both = stage.ask(METHOD, [stage.of(A, {0: now[0], 1: now[1], 2: now[2], 5: now[5], 6: old}, None)])
+    on_both = stage.showing(METHOD, [stage.of(A, {0: now[0], 1: now[1], 2: now[2], 5: now[5], 6: old}, None)])
     reply = stage.reply_to(on_both, 5, {6: mac})
     assert reply is not None
     assert reply.status is Status.CULLED
@@ -191,7 +192,7 @@ def test_a_liar_does_not_keep_others_from_hearing_what_it_has_told_some() -> Non
             client = stage.reader(range(5), A)
         stage.greet(client, range(5))
         client.tick(stage.now)
-        stage.carry(client, range(5))
+        stage.serve(client, range(5))
     assert client.completions
 
 
@@ -277,7 +278,7 @@ def test_a_liar_does_not_keep_correct_servers_apart() -> None:
                 told[server] = news
                 client.receive(server, news, stage.now)
         client.tick(stage.now)
-        stage.carry(client, range(5))
+        stage.serve(client, range(5))
         if client.completions:
             client.completions.clear()
             done += step >= 150

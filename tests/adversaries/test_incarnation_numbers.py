@@ -59,9 +59,9 @@ class Driven(Forgetting):
         self.refused: set[int] = set()
         super().__init__([A], b, t)
 
-    def _step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
+    def step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
         try:
-            return super()._step(server, origin, payload)
+            return super().step(server, origin, payload)
         except MalformedMessage:
             self.refused.add(origin.principal)
             return []
@@ -212,7 +212,7 @@ def test_a_liar_does_not_hold_a_server_to_a_life_that_nobody_has_heard_of() -> N
         return BeginReply(False, ((0, 1),) * 8 + ((own.number, own.start),)).pack(number)
 
     stage.go(2.0, mail)
-    replica.ahead_s = 0.0
+    stage.skews[8] = 0.0
     stage.go(5.0, mail)
     assert stage.is_whole(8)
 

@@ -21,8 +21,9 @@ from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.alone_world import World
 from tests.adversaries.forgetting import Forgetting, announces, heard_by_one, without
-from tests.protocol.scripted import CREDENTIALS, ISOLATED, A
+from tests.protocol.scripted import ISOLATED, A
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 
 METHOD = Kind.METHOD
 
@@ -176,7 +177,7 @@ def test_a_liar_that_takes_back_what_it_says_of_lives_has_nobody_wait(b: int, t:
     def change() -> None:
         says.reverse()
         client.receive(liar, LivesReply(says[0]).pack(), world.clock.now)
-        world._flush(client)
+        world.flush(client)
         if world.clock.now < 5.0:
             world.clock.after(0.02, change)
 

@@ -62,5 +62,5 @@ def test_a_question_of_a_liar_stops_no_server() -> None:
     stage.do(METHOD, [A], range(5), range(6))
     for server in range(5):
         with suppress(MalformedMessage):
-            stage._step(server, Origin(True, 5, 0), Recall((1 << 64) - 1, 1).pack(1))
+            stage.step(server, Origin(True, 5, 0), Recall((1 << 64) - 1, 1).pack(1))
     stage.finish(stage.reader(range(5), A))

@@ -23,8 +23,9 @@ from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.startup import Stage as Begun
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.forgetting import Forgetting, Mail, announces, without
-from tests.protocol.scripted import CREDENTIALS, A, B
+from tests.protocol.scripted import A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 
 METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
 
@@ -159,7 +160,7 @@ def test_copies_from_before_a_server_has_learnt_are_found_out() -> None:
     stage.lose(6)
     stage.go(1.0, lambda _sender, _receiver, payload: None if payload[0] == Type.RECALL_REPLY else payload)
     rows = deepcopy(stage.rows[6])
-    update = stage.ask(METHOD, [stage.shown(A, range(5))])
+    update = stage.showing(METHOD, [stage.shown(A, range(5))])
     stage.take(update, [0, 1, 2])
     stage.go(2.0, without(5))
     stage.take(update, [6])
@@ -254,7 +255,7 @@ def test_two_disks_that_have_counted_as_many_starts_are_not_alike() -> None:
     stage.go(2.0)
     assert stage.is_whole(3)
     client = _appends(stage, [0, 1, 3])
-    stage.carry(client, [0, 1, 3])
+    stage.serve(client, [0, 1, 3])
     assert client.completions
     for _ in range(3):
         stage.mark_time(3)
@@ -272,7 +273,7 @@ def test_the_disk_of_another_server_is_not_taken_for_its_own() -> None:
     for obj in (A, B):
         stage.do(METHOD, [obj], range(3), range(4))
     client = _appends(stage, [0, 1, 3])
-    stage.carry(client, [0, 1, 3])
+    stage.serve(client, [0, 1, 3])
     assert client.completions
     stage.do(METHOD, [B], range(3), range(3))
     for _ in range(3):

@@ -14,8 +14,8 @@ class Lossy(Forgetting):
 
     loses_syncs = False
 
-    def _step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
-        return [] if self.loses_syncs and payload[0] == Type.SYNC else super()._step(server, origin, payload)
+    def step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
+        return [] if self.loses_syncs and payload[0] == Type.SYNC else super().step(server, origin, payload)
 
 
 def test_an_adoption_that_failed_revives_nothing_a_day_later() -> None:

@@ -125,7 +125,7 @@ def test_nobody_is_put_off_because_a_liar_has_filled_the_memory_for_answers() ->
     world.liar_says = says
     records = [world.made(obj) for obj in FILES[:20]]
     for record in reversed(made_up):
-        world._carry(5, Origin(False, RIVAL, 0), Adopt(record, 1 << 8).pack(1))
+        world.carry(5, Origin(False, RIVAL, 0), Adopt(record, 1 << 8).pack(1))
     world.clock.after(0.05, lambda: world.adopt(records))
     world.quiet()
     world.clock.now = 2.0

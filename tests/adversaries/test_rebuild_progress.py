@@ -11,7 +11,6 @@ import trio
 
 from qunfs.fsck.lagging import refresh
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.history import (
     ZERO,
     Kind,
@@ -27,12 +26,10 @@ from qunfs.protocol.model.messages import (
     Sync,
     Type,
     pack_query,
-    pack_update,
-    pack_update_body,
 )
 from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.quorum import mask_of, servers_of, threshold
+from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.learning import WHOLE, Learning
 from qunfs.protocol.replica.state_machine import Origin
@@ -177,7 +174,7 @@ def test_a_client_that_may_only_read_does_not_keep_a_server_from_learning() -> N
         stage.do(METHOD, [A], range(5), range(5))
         shown = {**stage.held(A), 4: before}
         del shown[5]
-        barrier = stage.ask(BARRIER, [stage.of(A, shown, None)], client=READER)
+        barrier = stage.showing(BARRIER, [stage.of(A, shown, None)], client=READER)
         assert stage.send(barrier, range(5)) == [Status.ACCEPTED] * 5
 
     change()
@@ -234,12 +231,9 @@ def test_what_a_client_has_fetched_counts_for_learning() -> None:
     stage = _learns_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A], range(3), range(3))
-    update = stage.ask(METHOD, [stage.shown(A, range(3))])
+    update = stage.showing(METHOD, [stage.shown(A, range(3))])
     stage.do(METHOD, [A, B], range(3), [0, 1])
-    ((history, mask),) = update.views[0].groups
-    macs = [column(stage.authenticators[issuer].tags(A, history).vector, 3) for issuer in servers_of(mask)]
-    payload = pack_update(7, pack_update_body(update), b"".join(macs))
-    for send in stage._step(3, Origin(False, 1, 1), payload):
+    for send in stage.step(3, Origin(False, 1, 1), stage.signed(update, 3)):
         stage.post(3, send.server, send.payload)
 
     def slow(sender: int, _receiver: int, payload: bytes) -> bytes | None:
@@ -265,7 +259,7 @@ def test_what_an_object_is_learnt_with_may_change() -> None:
     stage = _learns_all_but_b((A, B, C))
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A, B], range(3), [0, 1])
-    barrier = stage.ask(BARRIER, [stage.shown(A, [0, 2, 3])])
+    barrier = stage.showing(BARRIER, [stage.shown(A, [0, 2, 3])])
     stage.take(barrier, [3])
     stage.go(2.0)
     stage.take(barrier, [0, 2])
@@ -289,7 +283,7 @@ def test_a_client_that_asks_all_the_time_keeps_no_server_from_learning() -> None
 
     def asks(_sender: int, receiver: int, payload: bytes) -> bytes:
         if receiver == 3 and payload[0] == Type.RECALL_REPLY:
-            stage._step(3, Origin(False, 1, 1), query)
+            stage.step(3, Origin(False, 1, 1), query)
         return payload
 
     stage.go(1.0, asks)
@@ -372,8 +366,8 @@ def test_a_server_that_learns_does_not_ask_without_a_pause() -> None:
     stage = Forgetting([A, B, C], b=0, t=2)
     for obj in (A, B, C):
         stage.do(METHOD, [obj], range(5), range(7))
-    y = stage.ask(METHOD, [stage.shown(obj, range(5)) for obj in (A, B)])
-    z = stage.ask(METHOD, [stage.shown(obj, range(5)) for obj in (B, C)])
+    y = stage.showing(METHOD, [stage.shown(obj, range(5)) for obj in (A, B)])
+    z = stage.showing(METHOD, [stage.shown(obj, range(5)) for obj in (B, C)])
     stage.take(y, [0, 1, 2])
     stage.take(z, [3, 4, 5])
     stage.do(BARRIER, [A], range(5), range(6))
@@ -401,7 +395,7 @@ def test_what_has_lost_is_no_measure_of_what_can_be_learnt() -> None:
     for _ in range(50):
         stage.do(METHOD, [A], range(3), range(4))
     stage.do(METHOD, [B], range(3), range(4))
-    updates = [stage.ask(METHOD, [stage.shown(obj, range(3)) for obj in (A, B)], client) for client in (1, 2)]
+    updates = [stage.showing(METHOD, [stage.shown(obj, range(3)) for obj in (A, B)], client) for client in (1, 2)]
     for server, update in enumerate(updates):
         stage.take(update, [server])
     stage.lose(3)

@@ -43,7 +43,7 @@ def test_what_has_lost_on_one_object_is_not_learnt_on_another() -> None:
     stage = _knows_one_of_two()
     stage.do(METHOD, [A, B], range(3), [0, 1])
     stage.do(BARRIER, [A], [0, 2, 3], [0, 2, 3])
-    copy = stage.ask(COPY, [stage.shown(A, [0, 2, 3])])
+    copy = stage.showing(COPY, [stage.shown(A, [0, 2, 3])])
     stage.take(copy, [2, 3])
     stage.go(2.0)
     assert not stage.knows(3, B)
@@ -59,7 +59,7 @@ def test_what_is_learnt_with_another_object_takes_no_promise_back() -> None:
     """Server 3 knows A and has accepted a barrier there that is later than y, which it would learn with B."""
     stage = _knows_one_of_two()
     stage.do(METHOD, [A, B], range(3), [0, 1])
-    to_barrier = stage.ask(BARRIER, [stage.shown(A, [0, 2, 3])])
+    to_barrier = stage.showing(BARRIER, [stage.shown(A, [0, 2, 3])])
     barrier = stage.take(to_barrier, [3])
     stage.go(2.0)
     assert stage.held(A)[3].latest == barrier
@@ -88,7 +88,7 @@ def test_a_server_that_starts_again_while_it_learns_holds_nothing_by_halves() ->
     stage = Forgetting([A, B], b=0, t=2)
     stage.do(METHOD, [A], range(5), range(7))
     stage.do(METHOD, [B], range(5), range(7))
-    both = stage.ask(METHOD, [stage.shown(A, range(5)), stage.shown(B, range(5))])
+    both = stage.showing(METHOD, [stage.shown(A, range(5)), stage.shown(B, range(5))])
     stage.take(both, [0, 1, 2])
     stage.lose(6)
 
@@ -172,7 +172,7 @@ def test_replies_of_different_times_prove_nothing_together() -> None:
 
     some, slow = [0, 1, 4, 5, 6, 7, 8], {0, 4, 5, 6}
     stage.do(BARRIER, [A], some, some)
-    to_copy = stage.ask(COPY, [stage.shown(A, some)])
+    to_copy = stage.showing(COPY, [stage.shown(A, some)])
     stage.take(to_copy, [8])
     stage.go(1.0, recalled)
     stage.take(to_copy, [0, 1, 4, 5, 6, 7])
@@ -199,7 +199,7 @@ def test_a_renewal_that_few_have_accepted_proves_nothing_of_other_objects() -> N
     lost = stage.do(METHOD, [A, B], range(5), [0, 1, 2])
     some = [0, 3, 4, 5, 6]
     stage.do(BARRIER, [A], some, some)
-    to_copy = stage.ask(COPY, [stage.shown(A, some)])
+    to_copy = stage.showing(COPY, [stage.shown(A, some)])
     stage.take(to_copy, [3, 4, 5])
     stage.do(BARRIER, [B], some, [3, 4])
     stage.lose(6)

@@ -21,7 +21,8 @@ from qunfs.protocol.replica.admission import Squash
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.adversaries.adopting import made_together
 from tests.adversaries.alone_world import CLIENTS, NotDone, World, bound
-from tests.protocol.scripted import RIGHTS, A
+from tests.protocol.scripted import A
+from tests.support.harness import RIGHTS
 
 METHOD = Kind.METHOD
 
@@ -51,7 +52,7 @@ class Overtaken(World):
 
     def _agrees(self, server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         """No later than honest servers reply."""
-        self._send(server, self.step(server, origin, payload))
+        self.dispatch(server, self.step(server, origin, payload))
         return []
 
 

@@ -23,7 +23,7 @@ from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
-from qunfs.protocol.replica.state_machine import Origin, Replica
+from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.held_object import HeldObject
 from qunfs.protocol.store.interface import Changes, MemoryRows, Redo
 from qunfs.protocol.store.version_tree import Version
@@ -31,8 +31,9 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.adversaries.adopting import Waiting
 from tests.adversaries.alone_world import World
 from tests.protocol.contention import RIVAL
-from tests.protocol.scripted import CREDENTIALS, RIGHTS, A
-from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.protocol.scripted import A
+from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import method_at
 
 METHOD = Kind.METHOD
@@ -53,7 +54,7 @@ def test_one_question_does_not_take_all_the_time_of_a_server() -> None:
     back over all changes since.  With extended attributes of 64 KB, 148 KB have it serve nobody for 15 seconds.
     """
     world, store, objects = World(threshold(1), []), Walking(MemoryRows(), {}), tuple(range(100, 108))
-    replica = Replica(0, world.quorums, world.authenticators[0], SIMULATED, store, {1: RIGHTS})
+    replica = world.start_on(0, store)
     oldest = b""
     for obj in objects:
         before = ZERO
@@ -85,7 +86,7 @@ def test_a_liar_does_not_fill_the_memory_of_who_asks_it() -> None:
         )
 
     world.liar_says = says
-    world._carry(0, Origin(False, RIVAL, 0), Adopt(record, 1 << 8).pack(1))
+    world.carry(0, Origin(False, RIVAL, 0), Adopt(record, 1 << 8).pack(1))
     while world.clock.step():
         jobs = world.replicas[0]._sync._jobs.values()
         most = max(most, sum([len(vote) for job in jobs for vote in job.votes]))

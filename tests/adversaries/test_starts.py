@@ -67,7 +67,7 @@ def test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next() -> N
     for _ in range(20):
         stage.replicas[3]._life.mark_time(True, stage.now)
         stage.go(0.3, without(3))
-    stage._commit(3)
+    stage.commit(3)
     first = stage.rows[3]
     stage.put_back(3, copy)
     stage.go(1.0)

@@ -21,7 +21,7 @@ def test_a_successor_learns_although_one_server_got_the_new_keys_late() -> None:
     stage.go(2.0, cut(replaced, behind))
     life, _ = stage.replicas[behind].status()["lives"][replaced]
     assert life != 0
-    stage._step(behind, Origin(True, replaced, 0), Begin(life, 1_000 << MARK_BITS | 1, settled=True).pack(1))
+    stage.step(behind, Origin(True, replaced, 0), Begin(life, 1_000 << MARK_BITS | 1, settled=True).pack(1))
     stage.go(30.0)
     stage.start(replaced)
     stage.go(30.0)

@@ -35,11 +35,11 @@ def _succeeded(*, keys_are_late: bool) -> tuple[Forgetting, int]:
     life = stage.life()
     planted = Begin(life, 1_000_000 << MARK_BITS | 1, settled=True).pack(1)
     if not keys_are_late:
-        stage._step(MISLED, Origin(True, OWNER, 0), planted)
+        stage.step(MISLED, Origin(True, OWNER, 0), planted)
     stage.lose(OWNER)
     stage.go(3.0)
     if keys_are_late:
-        stage._step(MISLED, Origin(True, OWNER, 0), planted)
+        stage.step(MISLED, Origin(True, OWNER, 0), planted)
     assert stage.is_whole(OWNER)
     assert stage.replicas[LIAR].status()["lives"][OWNER][0] == life
     return stage, life

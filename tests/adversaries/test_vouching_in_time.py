@@ -28,9 +28,9 @@ class Holding(Forgetting):
         self.held_back: list[tuple[int, Origin, bytes]] = []
         super().__init__([A], b, t)
 
-    def _step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
+    def step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
         if payload[0] != self.holds:
-            return super()._step(server, origin, payload)
+            return super().step(server, origin, payload)
         self.held_back.append((server, origin, payload))
         return []
 
@@ -38,11 +38,10 @@ class Holding(Forgetting):
         """They are read before the next tick, and whatever follows arrives at once."""
         self.holds = None
         while self.held_back:
-            server, origin, payload = self.held_back.pop(0)
-            for send in self._step(server, origin, payload):
-                if send.origin is None or send.origin.is_server:
-                    to = send.server if send.origin is None else send.origin.principal
-                    self.held_back.append((to, Origin(True, server, 0), send.payload))
+            self.arrive(*self.held_back.pop(0))
+
+    def carry(self, server: int, origin: Origin, payload: bytes) -> None:
+        self.held_back.append((server, origin, payload))
 
 
 def test_a_fetch_that_outlasts_the_vouching_ends_in_adoption() -> None:
@@ -85,7 +84,7 @@ def test_what_rebuilt_servers_hold_is_read_at_once_while_another_is_down() -> No
         while client.rpc.outgoing or stage.told:
             asked, client.rpc.outgoing = client.rpc.outgoing, []
             for server, payload in asked:
-                stage._post(server, stage._step(server, Origin(False, ISOLATED, 2), payload))
+                stage._post(server, stage.step(server, Origin(False, ISOLATED, 2), payload))
             told, stage.told = stage.told, []
             for server, payload in told:
                 client.receive(server, payload, stage.now)

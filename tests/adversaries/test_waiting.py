@@ -95,9 +95,9 @@ class Apart(World):
         super().__init__(threshold(1), [0])
         self.liar_says = self._refuses
 
-    def _carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
+    def carry(self, server: int, origin: Origin, payload: bytes, delay: float = LATENCY_S) -> None:
         more = self.further.get(server, 0.0) + (self.further.get(origin.principal, 0.0) if origin.is_server else 0.0)
-        super()._carry(server, origin, payload, delay + more)
+        super().carry(server, origin, payload, delay + more)
 
     def _refuses(self, server: int, origin: Origin, payload: bytes) -> list[tuple[float, bytes]]:
         if payload[0] in (Type.UPDATE, Type.ADOPT):

@@ -1,7 +1,5 @@
 """Six real replicas and some clients on a simulated clock, where nothing goes wrong unless a test says so."""
 
-from collections.abc import Callable
-from functools import partial
 from random import Random
 
 import msgpack
@@ -14,36 +12,28 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.lease import CHECK, LeaseState
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import Rights, Squash
-from qunfs.protocol.replica.state_machine import Origin, Replica
-from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.versions import VersionStore
-from tests.delegation.calls import DIR, FILE, SERVERS, create, mkdir, on_lease, stat, vain
-from tests.simulation.clock import WALL_ORIGIN_NS, Clock
+from qunfs.protocol.replica.state_machine import Origin
+from tests.delegation.calls import DIR, FILE, create, mkdir, on_lease, stat, vain
+from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.memory_journal import MemoryJournal
+from tests.support.harness import Harness, Process
 
 QUORUMS = threshold(1, None)
-RIGHTS = Rights(True, Squash.NONE, (1000, 1999), (1000, 1999))
+USERS = Rights(True, Squash.NONE, (1000, 1999), (1000, 1999))
 
 
-class Stage:
+class Stage(Harness):
     """The replicas.  Clients 1 to 3 may act for the users 1000 to 1999."""
 
     def __init__(self) -> None:
-        self.clock = Clock()
+        genesis = genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS)
+        super().__init__(QUORUMS, REGISTRY, genesis, clients=(1, 2, 3), rights=USERS)
         self.actors: list[Actor] = []
-        genesis, rights = genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS), dict.fromkeys((1, 2, 3), RIGHTS)
-        self.replicas = []
-        for server in range(SERVERS):
-            keys = {other: bytes(sorted((server, other))) * 16 for other in range(SERVERS)}
-            store = VersionStore(MemoryRows(), genesis, DEFAULT_LIMITS)
-            self.replicas.append(Replica(server, QUORUMS, Authenticator(server, keys), REGISTRY, store, rights))
         self.other = Actor(self, 2)
         """A client that takes no leases."""
 
@@ -56,23 +46,8 @@ class Stage:
         actor.flush()
         return actor
 
-    def deliver(self, server: int, origin: Origin, payload: bytes) -> None:
-        replica = self.replicas[server]
-        sends = replica.step(origin, payload, self.clock.now, self.clock.wall_ns())
-        replica.store.commit()
-        for send in sends:
-            if send.origin is None or send.origin.is_server:
-                peer = send.server if send.origin is None else send.origin.principal
-                self.clock.after(0.0001, partial(self.deliver, peer, Origin(True, server, -1 - server), send.payload))
-            else:
-                actor = self.actors[send.origin.link]
-                self.clock.after(actor.reply_s, partial(actor.receive, server, send.payload))
-
-    def until(self, is_so: Callable[[], object], seconds: float = 30.0) -> None:
-        end = self.clock.now + seconds
-        while not is_so():
-            assert self.clock.step(), "nothing happens any more"
-            assert self.clock.now <= end, "it takes too long"
+    def carry(self, server: int, origin: Origin, payload: bytes) -> None:
+        self.carry_in(0.0001, server, origin, payload)
 
     def wait(self, seconds: float) -> None:
         over: list[bool] = []
@@ -80,7 +55,7 @@ class Stage:
         self.until(lambda: over, seconds + 1)
 
     def set_room(self, room: Room) -> None:
-        for server, replica in enumerate(self.replicas):
+        for server, replica in self.replicas.items():
             replica.room = room
             for actor in self.actors:
                 actor.client._context.shortage.told(server, room is not Room.ENOUGH)
@@ -90,28 +65,22 @@ class Stage:
         return LeaseState(msgpack.unpackb(answer.value)[1])
 
 
-class Actor:
+class Actor(Process):
     """A client process."""
 
     def __init__(self, stage: Stage, index: int, mode: Mode = Mode.NONE, journal: MemoryJournal | None = None) -> None:
-        self._stage, self._origin = stage, Origin(False, index, len(stage.actors))
-        chance = Random(len(stage.actors))
+        origin, chance = Origin(False, index, len(stage.actors)), Random(len(stage.actors))
         stage.actors.append(self)
         self.journal = journal or MemoryJournal()
         self.log: list[str] = []
-        self.client = Holder(Identity(index, chance.randbytes(16)), QUORUMS, REGISTRY, chance.random)
-        backlog = Backlog(self.journal, self.journal.records)
-        self.client.delegate(mode, b"tag", backlog, chance.randbytes(16), self.log.append)
-        self.counters = self.client.counters
-        self.request_s = self.reply_s = 0.0005
-        self.slept_s = self.skew_s = 0.0
-        """What its monotonic clock has missed, and how far its wall clock is ahead."""
-        self.is_stopped = False
+        client = stage.new_client(Identity(index, chance.randbytes(16)), chance, Holder)
+        client.delegate(
+            mode, b"tag", Backlog(self.journal, self.journal.records), chance.randbytes(16), self.log.append
+        )
+        super().__init__(stage, client, origin)
+        self.counters = client.counters
         self.completions: dict[int, Completion] = {}
-        self._ticks: set[float] = set()
-        for server in range(SERVERS):
-            self.client.connected(server, self._now())
-        self._settle()
+        self.go_on()
 
     @property
     def lease(self) -> bytes:
@@ -119,13 +88,13 @@ class Actor:
 
     def begin(self, call: Call) -> int:
         """The ticket of an update, or of a query, which has no home."""
-        now = self._now()
+        now = self.now()
         ticket = self.client.submit_update(call, now) if call.home else self.client.submit_query([call], now)
-        self._settle()
+        self.go_on()
         return ticket
 
     def end(self, ticket: int) -> Completion:
-        self._stage.until(lambda: ticket in self.completions)
+        self.harness.until(lambda: ticket in self.completions)
         return self.completions[ticket]
 
     def reply(self, ticket: int) -> Reply:
@@ -139,9 +108,9 @@ class Actor:
 
     def seconds_for(self, call: Call) -> float:
         """The simulated time that a call takes to succeed."""
-        began = self._stage.clock.now
+        began = self.harness.now
         assert self.do(call).ok
-        return self._stage.clock.now - began
+        return self.harness.now - began
 
     def knows(self, call: Call) -> bool:
         """Begin a call; whether it is answered without the replicas."""
@@ -156,46 +125,24 @@ class Actor:
         return [self.begin(call) for call in calls]
 
     def cancel(self, ticket: int) -> None:
-        self.client.cancel(ticket, self._now())
-        self._settle()
+        self.client.cancel(ticket, self.now())
+        self.go_on()
 
     def flush(self) -> Completion:
-        ticket = self.client.submit_flush(self._now())
-        self._settle()
+        ticket = self.client.submit_flush(self.now())
+        self.go_on()
         return self.end(ticket)
 
     def get_busy(self, updates: int = 16) -> None:
         """Update often enough for a lease, and leave time to open it."""
         for _ in range(updates):
             self.do(vain(ROOT))
-        self._stage.wait(10 * (self.request_s + self.reply_s))
+        self.harness.wait(10 * (self.request_s + self.reply_s))
 
     def restart(self) -> "Actor":
         """Kill it; the next mount with the same contents folder."""
         self.is_stopped = True
-        return Actor(self._stage, self._origin.principal, Mode.ASYNC, self.journal)
+        return Actor(self.harness, self.origin.principal, Mode.ASYNC, self.journal)
 
-    def receive(self, server: int, payload: bytes) -> None:
-        if not self.is_stopped:
-            self.client.receive(server, payload, self._now())
-            self._settle()
-
-    def _now(self) -> float:
-        self.client.wall_ns = self._stage.clock.wall_ns(self.skew_s)
-        return self._stage.clock.now - self.slept_s
-
-    def _settle(self) -> None:
-        outgoing, completions = self.client.take_output()
-        self.completions.update({completion.ticket: completion for completion in completions})
-        for server, payload in outgoing:
-            self._stage.clock.after(self.request_s, partial(self._stage.deliver, server, self._origin, payload))
-        due = self.client.next_tick()
-        if due is not None and due not in self._ticks:
-            self._ticks.add(due)
-            self._stage.clock.after(due - self._now() + 1e-9, partial(self._tick, due))
-
-    def _tick(self, due: float) -> None:
-        self._ticks.discard(due)
-        if not self.is_stopped:
-            self.client.tick(self._now())
-            self._settle()
+    def completed(self, done: Completion) -> None:
+        self.completions[done.ticket] = done

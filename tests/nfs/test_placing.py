@@ -20,26 +20,24 @@ from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 
-class Asked(ReplicatedQu):
+class Asked(Replicas):
     """Counts the requests that each replica gets from clients."""
 
     requests: Counter[int]
 
-    def _deliver(self, server, origin, payload):
+    def carry(self, server, origin, payload):
         self.requests[server] += not origin.is_server
-        super()._deliver(server, origin, payload)
+        super().carry(server, origin, payload)
 
 
 class House:
     """Two clients of one group of replicas."""
 
     def __init__(self, seed, b=1):
-        self.replicas = Replicas(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS), b)
+        self.replicas = Asked(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS), b)
         self.n, self.q = self.replicas.quorums.n, self.replicas.quorums.q
-        self.requests = Counter()
-        self.cores = [Asked(self.replicas, number) for number in (1, 2)]
-        for core in self.cores:
-            core.requests = self.requests
+        self.requests = self.replicas.requests = Counter()
+        self.cores = [ReplicatedQu(self.replicas, number) for number in (1, 2)]
         self.first, self.second = (
             MetadataService(core, self.n, random.Random(100 * seed + core.number).getrandbits) for core in self.cores
         )
@@ -48,7 +46,7 @@ class House:
 
     @property
     def syncs(self):
-        return sum(server.status()["syncs"] for server in self.replicas.servers)
+        return sum(server.status()["syncs"] for server in self.replicas.replicas.values())
 
     async def did(self, awaitable):
         got = await awaitable

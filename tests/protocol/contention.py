@@ -1,7 +1,6 @@
 """Clients that fight for an object over a simulated network, and replicas whose clocks are apart."""
 
 from collections.abc import Collection, Sequence
-from functools import partial
 from random import Random
 from typing import Final
 
@@ -9,10 +8,9 @@ import msgpack
 
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.authenticator import Authenticator, column
+from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.classify import Request, RequestRefused, setup
-from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.messages import (
     HEADER,
     AskTurns,
@@ -20,29 +18,23 @@ from qunfs.protocol.model.messages import (
     Status,
     Type,
     UpdateReply,
-    pack_update,
-    pack_update_body,
 )
 from qunfs.protocol.model.operation import Call, Credentials, Operation
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of, threshold
-from qunfs.protocol.replica.admission import Rights, Squash
-from qunfs.protocol.replica.state_machine import Origin, Replica, Send
-from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.versions import VersionStore
-from tests.simulation.clock import Clock
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
+from qunfs.protocol.replica.state_machine import Origin, Send
+from tests.support.harness import Harness, Process
 
 FOUGHT_FOR: Final = 6000
 ELSEWHERE: Final = 6600
 RIVAL: Final = 50
 """Clients from this number on are malevolent."""
 
-_RIGHTS: Final = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))
 _NOBODY: Final = Credentials(65534, 65534)
 _NOTHING: Final[bytes] = msgpack.packb(None)
 _TICK_S: Final = 0.05
 
 
-class Site:
+class Site(Harness):
     """Replicas, the network, and what time it is; ``clocks`` says by how much the replicas' wall clocks are wrong.
 
     Malevolent servers show each asker the earliest or the latest clock of a correct one, and put all clients off.
@@ -56,22 +48,12 @@ class Site:
         liars: Collection[int] = (),
         seed: int = 1,
     ) -> None:
-        self.quorums = quorums or threshold(1)
-        n = self.quorums.n
-        self.chance, self.clock, self.round_trip, self.liars = Random(seed), Clock(), round_trip, liars
-        self.clocks = [*clocks, *[0.0] * (n - len(clocks))]
-        keys = {(i, j): bytes((i, j)) * 16 for i in range(n) for j in range(i, n)}
-        self.authenticators = [Authenticator(i, {j: keys[min(i, j), max(i, j)] for j in range(n)}) for i in range(n)]
-        rights = dict.fromkeys(range(1, 100), _RIGHTS)
-        self.replicas = [self._replica(server, rights) for server in range(n)]
-        self.workers: dict[int, Worker] = {}
+        super().__init__(quorums or threshold(1), REGISTRY, clients=range(1, 100))
+        self.chance, self.round_trip, self.liars = Random(seed), round_trip, liars
+        self.skews = dict(enumerate(clocks))
         self.exchanged = 0
         """Messages between servers."""
         self.clock.after(_TICK_S, self._tick)
-
-    def _replica(self, server: int, rights: dict[int, Rights]) -> Replica:
-        store = VersionStore(MemoryRows(), {})
-        return Replica(server, self.quorums, self.authenticators[server], REGISTRY, store, rights)
 
     def run(self, seconds: float) -> None:
         """Let so much time pass."""
@@ -79,30 +61,31 @@ class Site:
         while self.clock.now < end:
             self.clock.step()
 
-    def deliver(self, server: int, origin: Origin, payload: bytes, haste: float = 1.0) -> None:
+    def carry(self, server: int, origin: Origin, payload: bytes, haste: float = 1.0) -> None:
         """Have a payload arrive at a server, after a tenth of the usual time if ``haste`` is 10."""
-        self.clock.after(self._delay() / haste, lambda: self._serve(server, origin, payload))
+        self.exchanged += origin.is_server
+        self.carry_in(self.delay() / haste, server, origin, payload)
 
     def common_clocks(self) -> list[float]:
         """Those of the correct replicas, less the time that it is."""
         return [
-            replica._common_clock.read(self.clock.now, self._wall_ns(server)) - self.clock.wall_ns() / 1e9
-            for server, replica in enumerate(self.replicas)
+            replica._common_clock.read(self.clock.now, self.wall_ns_of(server)) - self.clock.wall_ns() / 1e9
+            for server, replica in self.replicas.items()
             if server not in self.liars
         ]
 
-    def _delay(self) -> float:
+    def delay(self) -> float:
         return self.round_trip / 2 * (0.8 + 0.4 * self.chance.random())
 
-    def _wall_ns(self, server: int) -> int:
-        return self.clock.wall_ns(self.clocks[server])
+    def wall_ns_of(self, server: int) -> int:
+        return self.clock.wall_ns(self.skews.get(server, 0.0))
 
-    def _serve(self, server: int, origin: Origin, payload: bytes) -> None:
+    def arrive(self, server: int, origin: Origin, payload: bytes) -> None:
         reply = self._lie(origin, payload) if server in self.liars else None
         if reply is not None:
-            self._send(server, [Send(origin, -1, reply)])
+            self.dispatch(server, [Send(origin, -1, reply)])
         else:
-            self._send(server, self.replicas[server].step(origin, payload, self.clock.now, self._wall_ns(server)))
+            super().arrive(server, origin, payload)
 
     def _lie(self, origin: Origin, payload: bytes) -> bytes | None:
         kind, number = HEADER.unpack_from(payload)
@@ -113,71 +96,64 @@ class Site:
             return UpdateReply(Status.BUSY, answer=b"9" * 9).pack(number)
         return None
 
-    def _send(self, server: int, sends: Sequence[Send]) -> None:
-        for origin, to, payload in sends:
-            if origin is None or origin.is_server:
-                self.exchanged += 1
-                self.deliver(to if origin is None else origin.principal, Origin(True, server, 0), payload)
-            elif origin.principal in self.workers:
-                self.clock.after(self._delay(), partial(self.workers[origin.principal].receive, server, payload))
-
     def _tick(self) -> None:
-        for server, replica in enumerate(self.replicas):
+        for server, replica in self.replicas.items():
             if replica.busy():
-                self._send(server, replica.tick(self.clock.now, self._wall_ns(server)))
+                self.dispatch(server, self.tick(server))
         self.clock.after(_TICK_S, self._tick)
 
 
-class Worker:
+class Visitor(Process):
+    """A correct client whose messages take as long as all others at a site."""
+
+    def __init__(self, site: Site, number: int) -> None:
+        self.site, self.number = site, number
+        client = site.new_client(Identity(number, bytes((number,)) * 16), Random(number))
+        super().__init__(site, client, Origin(False, number, 1))
+
+    @property
+    def reply_s(self) -> float:
+        return self.site.delay()
+
+    def send(self, server: int, payload: bytes) -> None:
+        self.site.carry(server, self.origin, payload)
+
+
+class Worker(Visitor):
     """A correct client that increments a counter again and again."""
 
     def __init__(self, site: Site, number: int, obj: int = FOUGHT_FOR) -> None:
-        self.site, self.number, self.obj = site, number, obj
-        self.done = 0
-        self.longest = 0.0
-        self.client = Client(Identity(number, bytes((number,)) * 16), site.quorums, REGISTRY, Random(number).random)
+        super().__init__(site, number)
+        self.obj, self.done, self.longest = obj, 0, 0.0
         self._since, self._due = 0.0, 0.0
-        site.workers[number] = self
-        for server in range(site.quorums.n):
-            self.client.connected(server, 0.0)
         self._next()
-
-    def receive(self, server: int, payload: bytes) -> None:
-        """Take a reply."""
-        self.client.wall_ns = self.site.clock.wall_ns()
-        self.client.receive(server, payload, self.site.clock.now)
-        self._go_on()
 
     def waited(self) -> float:
         """The longest that an increment took, the present one included."""
-        return max(self.longest, self.site.clock.now - self._since)
+        return max(self.longest, self.site.now - self._since)
 
     def _next(self) -> None:
-        self._since = self.site.clock.now
-        self.client.wall_ns = self.site.clock.wall_ns()
+        self._since = self.now()
         call = Call("counter.increment", ((self.obj, "counter"),), _NOTHING, _NOBODY, home=self.obj)
         self.client.submit_update(call, self._since)
-        self._go_on()
+        self.go_on()
 
-    def _go_on(self) -> None:
-        outgoing, self.client.rpc.outgoing = self.client.rpc.outgoing, []
-        for server, payload in outgoing:
-            self.site.deliver(server, Origin(False, self.number, 1), payload)
-        now = self.site.clock.now
-        if self.client.completions:
-            assert self.client.completions.pop().error is None
-            self.done += 1
-            self.longest = self.waited()
-            self.site.clock.after(0.0, self._next)
-        due = self.client.next_tick()
-        if due is not None and (due < self._due or self._due <= now):
+    def completed(self, done: Completion) -> None:
+        super().completed(done)
+        self.done += 1
+        self.longest = self.waited()
+        self.site.clock.after(0.0, self._next)
+
+    def set_timer(self, due: float) -> None:
+        now = self.site.now
+        if due < self._due or self._due <= now:
             self._due = max(due, now)
             self.site.clock.after(due - now, self._tick)
 
     def _tick(self) -> None:
         self._due = 0.0
-        self.client.tick(self.site.clock.now)
-        self._go_on()
+        self.client.tick(self.site.now)
+        self.go_on()
 
 
 class Rival:
@@ -231,21 +207,18 @@ class Rival:
         self._act()
         self.site.clock.after(self.site.round_trip / 2 * (0.5 + self.site.chance.random()), self._go_on)
 
-    def _history(self, server: int) -> ReplicaHistory:
-        return self.site.replicas[server].store.history(self.obj)
-
     def _view(self, stale: bool = False) -> ObjectHistorySet:
         """The latest histories; ``stale``: one of them as if that server knew of nothing, which calls for a barrier."""
         n, q = self.site.quorums.n, self.site.quorums.q
-        order = sorted(range(n), key=lambda server: self._history(server).latest.lt, reverse=True)[:q]
-        shown = {server: self._history(server) for server in order}
+        order = sorted(range(n), key=lambda server: self.site.history(server, self.obj).latest.lt, reverse=True)[:q]
+        shown = {server: self.site.history(server, self.obj) for server in order}
         if stale:
             shown[order[-1]] = ZERO_HISTORY
         return ObjectHistorySet.of(self.obj, shown, mask_of(sorted(order)))
 
     def _ask(self, objects: tuple[int, ...]) -> None:
         for server in range(self.site.quorums.n):
-            self.site.deliver(server, Origin(False, self.number, 1), AskTurns(objects, True).pack(0), haste=10)
+            self.site.carry(server, Origin(False, self.number, 1), AskTurns(objects, True).pack(0), haste=10)
 
     def _send(self, kind: Kind, view: ObjectHistorySet, to: Sequence[int] = ()) -> bool:
         """Whether the view justifies such a request."""
@@ -262,14 +235,7 @@ class Rival:
             setup(self.site.quorums, request)
         except RequestRefused:
             return False
-        body = pack_update_body(request)
-        vectors = [
-            self.site.authenticators[issuer].tags(self.obj, history).vector
-            for history, mask in view.groups
-            for issuer in servers_of(mask)
-        ]
         for server in to or range(self.site.quorums.n):
-            macs = b"".join([column(vector, server) for vector in vectors])
-            origin = Origin(False, self.number, 1)
-            self.site.deliver(server, origin, pack_update(self._sent, body, macs), haste=10)
+            payload = self.site.signed(request, server, self._sent)
+            self.site.carry(server, Origin(False, self.number, 1), payload, haste=10)
         return True

@@ -25,10 +25,11 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code, Context, ObjectView, Operation, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.replica.state_machine import Origin, Replica
-from tests.protocol.scripted import CREDENTIALS, RIGHTS, Scripted
+from qunfs.protocol.replica.state_machine import Origin
+from tests.protocol.scripted import Scripted
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import pack
+from tests.support.harness import CREDENTIALS, RIGHTS
 
 OBJ = 60
 """An object whose preferred quorum are the first five servers."""
@@ -154,10 +155,9 @@ class Table(Scripted):
 
     def __init__(self) -> None:
         super().__init__((OBJ,), liar=False)
-        rights = dict.fromkeys(NAMES, RIGHTS)
-        self.replicas = {
-            s: Replica(s, self.quorums, self.authenticators[s], SUITS, self.stores[s], rights) for s in self.benign
-        }
+        self.registry, self.rights = SUITS, dict.fromkeys(NAMES, RIGHTS)
+        for server in self.benign:
+            self.start(server)
         self.answers: dict[int, str] = {}
         self.lines: list[str] = []
 

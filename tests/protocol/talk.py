@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from random import Random
 
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.state_machine import BUFFERS, Client
+from qunfs.protocol.client.state_machine import BUFFERS
 from qunfs.protocol.model.messages import Update
-from qunfs.protocol.model.operation import Call, Operation
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.scripted import CREDENTIALS, Scripted
-from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.protocol.scripted import Scripted
+from tests.support.harness import fetching
 
 
 class Talk:
@@ -18,27 +18,19 @@ class Talk:
 
     def __init__(self, world: Scripted, buffers: int = BUFFERS, number: int = 1) -> None:
         self.world, self.number = world, number
-        identity = Identity(number, bytes([number]) * 16)
-        self.client = Client(identity, world.quorums, SIMULATED, Random(7).random, buffers=buffers)
-        self.client.wall_ns = world.wall_ns
+        self.client = world.new_client(Identity(number, bytes([number]) * 16), Random(7), buffers=buffers)
         self.operations: list[Operation] = []
         """Those of the METHODs sent."""
         self.names = 0
-        for server in range(world.quorums.n):
-            self.client.connected(server, world.now)
+        world.connect(self.client)
 
     def append(self, objects: Sequence[int], fresh: Sequence[int] = (), time: int = 0) -> int:
         self.names += 1
         name = b"talk%d" % self.names if self.number == 1 else b"talk%d of %d" % (self.names, self.number)
-        self.world.oracles.touched[name] = tuple(objects)
-        self.world.oracles.once.add(name)
-        typed = tuple((obj, LEDGER) for obj in objects)
-        call = Call("ledger.append", typed, pack((name, None)), CREDENTIALS, objects[0], frozenset(fresh), time=time)
-        return self.client.submit_update(call, self.world.now)
+        return self.client.submit_update(self.world.appending(objects, name, fresh, time), self.world.now)
 
     def fetch(self, objects: Sequence[int]) -> int:
-        call = Call("ledger.fetch", tuple((obj, LEDGER) for obj in objects), pack(None), CREDENTIALS)
-        return self.client.submit_query([call], self.world.now)
+        return self.client.submit_query([fetching(objects)], self.world.now)
 
     def waiting(self) -> set[tuple[int, ...]]:
         """The objects of what the client has sent and nobody has received."""
@@ -50,14 +42,14 @@ class Talk:
 
     def exchange(self) -> None:
         """Let everything that is waiting through, and the replies."""
-        outgoing, self.client.rpc.outgoing = self.client.rpc.outgoing, []
-        for server, payload in outgoing:
-            message = parse_to_server_untrusted(payload, self.number)[1]
-            operation = message.request.operation if isinstance(message, Update) else None
-            if operation is not None and operation not in self.operations:
-                self.operations.append(operation)
-            for reply in self.world.deliver(server, Origin(False, self.number, 1), payload):
-                self.client.receive(server, reply, self.world.now)
+        self.world.exchange(self.client, self._ask)
+
+    def _ask(self, server: int, payload: bytes) -> list[bytes]:
+        message = parse_to_server_untrusted(payload, self.number)[1]
+        operation = message.request.operation if isinstance(message, Update) else None
+        if operation is not None and operation not in self.operations:
+            self.operations.append(operation)
+        return self.world.deliver(server, Origin(False, self.number, 1), payload)
 
     def finish(self, operations: int = 1) -> None:
         """Go on until so many operations are complete; in vain for 100 steps is never."""
@@ -71,7 +63,4 @@ class Talk:
 
     def pass_time(self) -> None:
         """Until the client has something to do."""
-        due = self.client.next_tick()
-        assert due is not None, "the client waits for nothing"
-        self.world.now = max(self.world.now, due)
-        self.client.tick(self.world.now)
+        self.world.pass_time(self.client)

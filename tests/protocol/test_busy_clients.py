@@ -1,17 +1,14 @@
 """What bounds malevolent clients does not hold up correct ones that are busy, or alone with liars."""
 
 from collections.abc import Callable, Generator, Iterator
-from random import Random
 from typing import Any
 
 import pytest
 
-from qunfs.objects import REGISTRY
 from qunfs.protocol.client import repair as repairing
 from qunfs.protocol.client.context import Pause
 from qunfs.protocol.client.quorum_rpc import Phase
-from qunfs.protocol.client.repair_plan import Identity, NeedObjects, Ready, Stuck
-from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.repair_plan import NeedObjects, Ready, Stuck
 from qunfs.protocol.client.update_round import Outcome
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import ZERO, Kind
@@ -21,41 +18,32 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate
 from qunfs.protocol.replica.state_machine import Origin, Send
-from tests.protocol.contention import _NOBODY, _NOTHING, _RIGHTS, FOUGHT_FOR, RIVAL, Site, Worker
+from tests.protocol.contention import _NOBODY, _NOTHING, FOUGHT_FOR, RIVAL, Site, Visitor, Worker
 from tests.protocol.scripted import ISOLATED, A, Scripted
 
 FIRST = 10_000
 
 
-class Mount:
+class Mount(Visitor):
     """A correct client with many operations under way, each on another object."""
 
     def __init__(self, site: Site, number: int) -> None:
-        self.site, self.number, self.done, self.under_way, self.most = site, number, 0, 0, 0
-        self.client = Client(Identity(number, bytes((number,)) * 16), site.quorums, REGISTRY, Random(number).random)
+        super().__init__(site, number)
+        self.done, self.under_way, self.most = 0, 0, 0
         self._due: float | None = None
         self._calls: Iterator[tuple[str, int]] = iter(())
-        site.workers[number] = self  # type: ignore[assignment]
-        for server in range(site.quorums.n):
-            self.client.connected(server, site.clock.now)
 
     def do(self, method: str, objects: list[int], most: int, seconds: float) -> int:
         """So many at a time, for so long or until all is done; how many are."""
         self.done, self.most, end = 0, most, self.site.clock.now + seconds
         self._calls = iter([(method, obj) for obj in objects])
-        self._go_on()
+        self.go_on()
         while self.done < len(objects) and self.site.clock.now < end:
             self.site.clock.step()
         return self.done
 
-    def receive(self, server: int, payload: bytes) -> None:
-        self.client.wall_ns = self.site.clock.wall_ns()
-        self.client.receive(server, payload, self.site.clock.now)
-        self._go_on()
-
-    def _go_on(self) -> None:
-        now = self.site.clock.now
-        self.client.wall_ns = self.site.clock.wall_ns()
+    def go_on(self) -> None:
+        now = self.now()
         while True:
             while self.client.completions:
                 assert self.client.completions.pop().error is None
@@ -70,19 +58,17 @@ class Mount:
                 self.client.submit_query([call], now)
             else:
                 self.client.submit_update(call, now)
-        outgoing, self.client.rpc.outgoing = self.client.rpc.outgoing, []
-        for server, payload in outgoing:
-            self.site.deliver(server, Origin(False, self.number, 1), payload)
-        due = self.client.next_tick()
-        if due is not None and (self._due is None or due < self._due):
+        super().go_on()
+
+    def set_timer(self, due: float) -> None:
+        if self._due is None or due < self._due:
             self._due = due
-            self.site.clock.after(due - now, self._tick)
+            self.site.clock.after(due - self.site.now, self._tick)
 
     def _tick(self) -> None:
         self._due = None
-        self.client.wall_ns = self.site.clock.wall_ns()
-        self.client.tick(self.site.clock.now)
-        self._go_on()
+        self.client.tick(self.now())
+        self.go_on()
 
 
 # ---- ids that nobody has used
@@ -103,14 +89,14 @@ def test_a_replica_that_was_rebuilt_does_not_stop_a_busy_client() -> None:
     With 50 a second instead of 200 and fewer operations at once, to keep the test short.
     """
     site, objects = Site(round_trip=0.01), list(range(FIRST, FIRST + 300))
-    for replica in site.replicas:
+    for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(1e9)
     assert Mount(site, 1).do("counter.increment", objects, 200, 10.0) == 300
-    site.replicas[0] = site._replica(0, dict.fromkeys(range(1, 100), _RIGHTS))
-    for replica in site.replicas:
+    site.start(0)
+    for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(50.0)
     assert Mount(site, 2).do("counter.fetch", objects, 16, 8.0) == 300  # 450 tokens for 250 objects
-    assert not any(replica.patience.lost for replica in site.replicas)
+    assert not any(replica.patience.lost for replica in site.replicas.values())
 
 
 # ---- adoptions
@@ -137,7 +123,7 @@ def test_an_adoption_that_is_vouched_for_is_not_put_off_for_others_in_vain() -> 
 def _adopt(world: Scripted, obj: int, origins: list[Origin], meanwhile: Callable[[], None] = lambda: None) -> Status:
     """What the last of these is told after all have asked the fifth server to adopt what the others have."""
     payload = Adopt(world.history(0, obj).latest, 0b1111).pack(8)
-    waiting = [(4, send) for origin in origins for send in world._step(4, origin, payload)]
+    waiting = [(4, send) for origin in origins for send in world.step(4, origin, payload)]
     meanwhile()
     status = None
     while waiting:
@@ -148,7 +134,7 @@ def _adopt(world: Scripted, obj: int, origins: list[Origin], meanwhile: Callable
             status = reply.status
         elif send.origin is None or send.origin.is_server:
             to = send.server if send.origin is None else send.origin.principal
-            waiting += [(to, more) for more in world._step(to, Origin(True, at, 0), send.payload)]
+            waiting += [(to, more) for more in world.step(to, Origin(True, at, 0), send.payload)]
     assert status is not None
     return status
 
@@ -200,7 +186,7 @@ def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
         for start in range(0, 40, 8):
             message = AskTurns(tuple(objects[start : start + 8]), begin).pack(0)
             for server in range(6):
-                site.deliver(server, Origin(False, RIVAL, 1), message, haste=10)
+                site.carry(server, Origin(False, RIVAL, 1), message, haste=10)
         site.clock.after(0.06, hold)
 
     hold(begin=True)
@@ -216,7 +202,7 @@ def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
 class DamagedAndLying(Site):
     """Server 4 does without the object, as after a damaged row; 0 refuses updates, and 1 finds its MACs bad."""
 
-    def _serve(self, server: int, origin: Origin, payload: bytes) -> None:
+    def arrive(self, server: int, origin: Origin, payload: bytes) -> None:
         kind, number = HEADER.unpack_from(payload)
         reply = None
         if server == 4 and kind in (Type.QUERY, Type.UPDATE, Type.ADOPT):
@@ -224,15 +210,15 @@ class DamagedAndLying(Site):
         elif server == 0 and kind in (Type.UPDATE, Type.ADOPT):
             reply = UpdateReply(Status.FAIL, histories=self.replicas[0]._current((FOUGHT_FOR,)))
         if reply is None:
-            super()._serve(server, origin, payload)
+            super().arrive(server, origin, payload)
         else:
-            self._send(server, [Send(origin, -1, reply.pack(number))])
+            self.dispatch(server, [Send(origin, -1, reply.pack(number))])
 
 
 def test_a_damaged_object_is_no_contender() -> None:
     """One correct client, t = 2 and b = 1: what a liar and a damaged replica refuse says something about the liar."""
     site = DamagedAndLying(round_trip=0.01, quorums=threshold(1, 2, 9))
-    bad = Authenticator(0, {server: bytes((0, server)) * 16 if server != 1 else bytes(32) for server in range(9)})
+    bad = Authenticator(0, site.keys[0] | {1: bytes(32)})
     site.replicas[0]._authenticator = site.replicas[0]._reader._authenticator = bad
     worker = Worker(site, 1)
     site.run(2.0)

@@ -10,11 +10,9 @@ import pytest
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
-from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server.disk_rows import DiskRows
 from tests.protocol import scripted
-from tests.protocol.scripted import RIGHTS, A, B, Scripted
-from tests.simulation.objects import SIMULATED
+from tests.protocol.scripted import A, B, Scripted
 from tests.simulation.watched import WatchedStore
 
 HURT = 2
@@ -38,10 +36,7 @@ def damage(replicas: Scripted, kind: str, obj: int = A) -> None:
     if isinstance(rows, DiskRows):
         rows.close()
         rows = DiskRows(rows._path.parent, "sync")
-    replicas.stores[HURT] = WatchedStore(rows, DEFAULT_LIMITS)  # type: ignore[arg-type]
-    authenticator = replicas.authenticators[HURT]
-    rights = dict.fromkeys(range(1, 30), RIGHTS)
-    replicas.replicas[HURT] = Replica(HURT, replicas.quorums, authenticator, SIMULATED, replicas.stores[HURT], rights)
+    replicas.start_on(HURT, WatchedStore(rows, DEFAULT_LIMITS))  # type: ignore[arg-type]
 
 
 @pytest.fixture(params=["memory", "disk"])

@@ -28,12 +28,12 @@ class House:
 
     def fill(self, *servers: int, room: Room, tell: bool = True) -> None:
         for server in servers:
-            self.replicas.servers[server].room = room
+            self.replicas.replicas[server].room = room
             if tell:
                 self.tell(server)
 
     def tell(self, server: int) -> None:
-        news = self.replicas.servers[server].news()
+        news = self.replicas.replicas[server].news()
         if news:
             self.core.client.receive(server, news, self.replicas.now)
 

@@ -11,8 +11,9 @@ from qunfs.protocol.model.operation import Code, Method, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from qunfs.protocol.store.versions import VersionStore
-from tests.protocol.scripted import CREDENTIALS, A, B, Scripted, altered
+from tests.protocol.scripted import A, B, Scripted, altered
 from tests.simulation.objects import SIMULATED, pack, unpack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import timestamp
 
 CLIENT = 4

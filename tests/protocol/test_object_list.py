@@ -23,8 +23,9 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.scripted import RIGHTS, A, B, Scripted
+from tests.protocol.scripted import A, B, Scripted
 from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.support.harness import RIGHTS
 
 CLIENT = Origin(False, 1, 1)
 MOST = DEFAULT_LIMITS.roll_entries_max

@@ -15,8 +15,9 @@ from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
-from tests.protocol.scripted import CREDENTIALS, Scripted
+from tests.protocol.scripted import Scripted
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import history_of, method_at
 
 OBJ = 60
@@ -125,5 +126,5 @@ def test_what_a_reply_has_no_room_for_is_asked_for_again() -> None:
     for server in range(6):
         client.connected(server, world.now)
     client.submit_query([Call("ledger.fetch", ((obj, LEDGER),), pack(None), CREDENTIALS) for obj in objects], world.now)
-    assert 2 < world._finish(client, 0) <= len(objects)
+    assert 2 < world.finish(client) <= len(objects)
     assert client.counters["repairs"] == 0

@@ -12,7 +12,7 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate
 from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, Rows, Synchroniser, answer_sync
-from qunfs.protocol.replica.state_machine import Origin, Send
+from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.protocol.scripted import A, B, Scripted
@@ -28,12 +28,6 @@ def _joint(world: Scripted, servers: tuple[int, ...] = (0, 1, 2, 3)) -> Candidat
     """A record of two objects that some servers have accepted."""
     assert world.send(world.request(Kind.METHOD, (A, B)), servers) == [Status.ACCEPTED] * len(servers)
     return world.history(servers[0], A).latest
-
-
-def _step(world: Scripted, server: int, origin: Origin, payload: bytes) -> list[Send]:
-    sends = world.replicas[server].step(origin, payload, world.now, world.wall_ns)
-    world._commit(server)
-    return sends
 
 
 def test_an_adopted_version_has_its_contents_on_every_object() -> None:
@@ -98,7 +92,7 @@ def test_one_client_does_not_take_what_others_need_to_adopt(times: Sequence[int]
     record = _joint(world)
     world.replicas[5]._adoption_rate = RepairRate(10**6)
     for time in times:
-        _step(world, 5, CLIENT, Adopt(_invented(time), 0b1111).pack(3))
+        world.step(5, CLIENT, Adopt(_invented(time), 0b1111).pack(3))
     (payload,) = world.deliver(5, OTHER_CLIENT, Adopt(record, 0b1111).pack(3))
     reply = parse_reply_untrusted(payload, (record.objects,), 6)[1]
     assert reply.status is Status.ACCEPTED  # type: ignore[union-attr]
@@ -108,7 +102,7 @@ def test_a_made_up_record_of_the_same_time_keeps_nobody_from_adopting_the_real_o
     world = Scripted((A, B), liar=False)
     record = _joint(world)
     made_up = method(record.lt, record.objects, (timestamp(0, digest=b"a"),) * 2)
-    _step(world, 5, CLIENT, Adopt(made_up, 0b1111).pack(3))  # and nobody answers
+    world.step(5, CLIENT, Adopt(made_up, 0b1111).pack(3))  # and nobody answers
     (payload,) = world.deliver(5, OTHER_CLIENT, Adopt(record, 0b1111).pack(3))
     reply = parse_reply_untrusted(payload, (record.objects,), 6)[1]
     assert reply.status is Status.ACCEPTED  # type: ignore[union-attr]
@@ -131,14 +125,14 @@ def test_currentness_is_checked_again_after_a_sync() -> None:
     world = Scripted((A, B), liar=False)
     record = _joint(world)
     late = world.request(Kind.BARRIER, (A,), (1, 2, 3, 4, 5))
-    waiting = _step(world, 5, CLIENT, Adopt(record, 0b1111).pack(3))
+    waiting = world.step(5, CLIENT, Adopt(record, 0b1111).pack(3))
     assert {send.server for send in waiting} <= {0, 1, 2, 3}
     assert world.send(late, (5,)) == [Status.ACCEPTED]
     replies: list[bytes] = []
     while waiting:
         asked = waiting.pop(0)
-        for answer in _step(world, asked.server, Origin(True, 5, 2), asked.payload):
-            for send in _step(world, 5, Origin(True, asked.server, 3), answer.payload):
+        for answer in world.step(asked.server, Origin(True, 5, 2), asked.payload):
+            for send in world.step(5, Origin(True, asked.server, 3), answer.payload):
                 replies += [send.payload] if send.origin == CLIENT else []
                 waiting += [send] if send.origin is None else []
     (payload,) = replies
@@ -149,7 +143,7 @@ def test_currentness_is_checked_again_after_a_sync() -> None:
 
 
 def _vouches(world: Scripted, server: int, obj: int, lt: LogicalTimestamp) -> VouchReply:
-    (send,) = _step(world, server, Origin(True, 5, 1), Vouch(obj, lt).pack(4))
+    (send,) = world.step(server, Origin(True, 5, 1), Vouch(obj, lt).pack(4))
     reply = parse_reply_untrusted(send.payload)[1]
     assert isinstance(reply, VouchReply)
     return reply

@@ -10,8 +10,9 @@ from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.quorum import threshold
-from tests.protocol.scripted import CREDENTIALS, A, B
+from tests.protocol.scripted import A, B
 from tests.simulation.objects import LEDGER, pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import barrier_at, method_at
 
 Q = threshold(1)

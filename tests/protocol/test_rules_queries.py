@@ -16,8 +16,8 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, ObjectHi
 from qunfs.protocol.model.messages import QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.quorum import threshold
-from tests.protocol.scripted import CREDENTIALS
 from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.support.harness import CREDENTIALS
 from tests.support.records import history_of, method_at, timestamp, view_of
 
 Q = threshold(1)

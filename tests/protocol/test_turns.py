@@ -111,7 +111,7 @@ def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
     first, second = _order(start + until, (RIVAL, RIVAL + 1))
     rivals = {client: Rival(site, client - RIVAL, "barriers") for client in (first, second)}
     sent: list[tuple[Origin, bytes]] = []
-    site.deliver = lambda server, origin, payload, haste=1.0: sent.append((origin, payload))  # type: ignore
+    site.carry = lambda server, origin, payload, haste=1.0: sent.append((origin, payload))  # type: ignore
 
     def answers(client: int, now: float) -> int:
         sent.clear()
@@ -119,7 +119,7 @@ def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
         return len(replica.step(*sent[0], now, wall_ns))
 
     replica.step(Origin(False, first, 1), AskTurns((FOUGHT_FOR,), True).pack(0), until, wall_ns)
-    for other in site.replicas:
+    for other in site.replicas.values():
         other.store.set_history(FOUGHT_FOR, history_of(ZERO, BEGUN))
     assert [answers(second, until + 0.002) for _ in range(40)] == [1] * 16 + [0] * 24
     assert answers(first, until + 0.002) == 1
@@ -246,14 +246,14 @@ TAKE = AskTurns((FOUGHT_FOR,), False).pack(0)
 def _sent_by(site: Site, client: int) -> list[bytes]:
     """What a client goes on to send to one of the servers."""
     sent: list[bytes] = []
-    deliver = site.deliver
+    deliver = site.carry
 
     def noting(server: int, origin: Origin, payload: bytes, haste: float = 1.0) -> None:
         if (server, origin.is_server, origin.principal) == (1, False, client):
             sent.append(payload)
         deliver(server, origin, payload, haste)
 
-    site.deliver = noting  # type: ignore[method-assign]
+    site.carry = noting  # type: ignore[method-assign]
     return sent
 
 
@@ -297,13 +297,13 @@ def test_who_is_alone_is_never_put_off_and_replicas_exchange_nothing() -> None:
     site.run(1.0)
     assert site.exchanged == 0
     assert worker.client.counters["method"] == worker.done + 1
-    assert not any(replica.busy() for replica in site.replicas)
+    assert not any(replica.busy() for replica in site.replicas.values())
 
 
 def test_replicas_exchange_nothing_once_nobody_contends() -> None:
     site = Site(APART, 0.005)
     Worker(site, 1, ELSEWHERE)
-    for replica in site.replicas:
+    for replica in site.replicas.values():
         replica._taking_turns.begin(2, (FOUGHT_FOR,), replica._common_clock.read(0.0, site.clock.wall_ns()))
     site.run(11.0)
     exchanged = site.exchanged
