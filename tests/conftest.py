@@ -111,3 +111,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         pure = [item for item in items if item.get_closest_marker("pure") is not None]
         config.hook.pytest_deselected(items=pure)
         items[:] = [item for item in items if item not in pure]
+
+
+@pytest.fixture(scope="session")
+def shared_cluster() -> Any:
+    """For whatever does not stop, damage, change or count replicas: see tests/support/clusters.py."""
+    from tests.support.clusters import sharing
+
+    with sharing() as shared:
+        yield shared

@@ -1,23 +1,26 @@
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 from tests.apps.mounting import Places, mounted
+from tests.support.clusters import SharedCluster
+
+_numbers = count()
 
 
 @pytest.fixture(scope="session")
-def places() -> Iterator[Places]:
+def places(shared_cluster: SharedCluster) -> Iterator[Places]:
     """A mount of six replicas, and a plain directory."""
-    with mounted() as made:
+    with mounted(shared_cluster) as made:
         yield made
 
 
 @pytest.fixture
 def m(places: Places) -> Path:
     """A directory of the test's own on the mount."""
-    number = len(list(places.mount.iterdir()))
-    made = places.mount / f"{number}"
+    made = places.mount / f"{next(_numbers)}"
     made.mkdir()
     return made
 

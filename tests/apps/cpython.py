@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.apps.mounting import mounted
+from tests.support.clusters import sharing
 
 MODULES: Final = (
     "test_os",
@@ -165,7 +166,7 @@ def main() -> int:
         return 2
     ignored = LONG if chosen.short else ()
     said = []
-    with mounted() as places:
+    with sharing() as shared, mounted(shared) as places:
         for module in chosen.modules:
             there = run(python, places.plain, [module], ignored)
             here = run(python, places.mount, [module], ignored)

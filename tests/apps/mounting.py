@@ -1,13 +1,12 @@
-"""A real cluster and a mount of it, made with the commands that users have."""
+"""A mount of a real cluster, and the programs that run on it."""
 
 import subprocess
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.support.programs import done
+from tests.support.clusters import SharedCluster
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -24,36 +23,17 @@ class Places:
 
 
 @contextmanager
-def mounted(faults: int = 1) -> Iterator[Places]:
-    """A mount of a new cluster, and a plain directory beside it.
+def mounted(shared: SharedCluster) -> Iterator[Places]:
+    """A new mount, and a plain directory beside it.
 
     At the end the mount must not be in use, and must not have logged an error.
     """
-    with tempfile.TemporaryDirectory(prefix="qunfs-") as base:
-        Path(base).chmod(0o755)  # other users must get there
-        yield from _mounted(Path(base), faults)
-
-
-def _mounted(base: Path, faults: int) -> Iterator[Places]:
-    made, mountpoint, plain = base / "c", base / "m", base / "p"
-    mountpoint.mkdir()
-    plain.mkdir()
-    done("init", made, "-b", str(faults))
-    lazily = ["-z"]
-    try:
-        done("up", made, "--durability", "async")
-        done("mount", made, mountpoint)
-        try:
-            yield Places(mountpoint, plain)
-            lazily = []
-        finally:
-            done("umount", mountpoint, *lazily)
-    finally:
-        done("down", made)
-    (log,) = (made / "log").glob("mount-*.log")
-    text = log.read_text()
-    assert "Traceback" not in text, text
-    assert "ERROR" not in text, text
+    with shared.mounted() as mountpoint:
+        log = shared.log_of(mountpoint)
+        plain = mountpoint.with_name(f"p{mountpoint.name[1:]}")
+        plain.mkdir()
+        yield Places(mountpoint, plain)
+    assert "ERROR" not in log.read_text(), log.read_text()
 
 
 def run(*command: object, cwd: Path | None = None) -> str:

@@ -16,11 +16,12 @@ from typing import Any
 
 import pytest
 
-from qunfs import cluster, mounts, processes
+from qunfs import mounts, processes
 from qunfs.bench import malevolent, postmark
 from qunfs.bench.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
+from tests.support.clusters import running
 
 FILES, TRANSACTIONS = 40, 100
 PATIENCE_S = 200.0
@@ -59,12 +60,8 @@ LEAVES: dict[str, Trace | None] = {
 
 @pytest.fixture(scope="module")
 def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = cluster.create(tmp_path_factory.mktemp("liars") / "c")
-    try:
-        processes.start_and_wait(made, range(made.n), ASYNC)
+    with running(tmp_path_factory.mktemp("liars") / "c") as made:
         yield made
-    finally:
-        processes.stop(made, range(made.n))
 
 
 @pytest.fixture(scope="module")

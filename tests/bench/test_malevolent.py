@@ -8,12 +8,13 @@ import msgpack
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import processes
 from qunfs.bench import lies, malevolent
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Call, Credentials
+from tests.support.clusters import running
 
 PATIENCE_S = 200.0
 HOME = 6007  # of six replicas it prefers 1, 2, 3, 4, 5
@@ -23,12 +24,8 @@ NOTHING = msgpack.packb(None)
 
 @pytest.fixture(scope="module")
 def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made = cluster.create(tmp_path_factory.mktemp("liars") / "c")
-    try:
-        processes.start_and_wait(made, range(made.n), ["--durability", "async"])
+    with running(tmp_path_factory.mktemp("liars") / "c") as made:
         yield made
-    finally:
-        processes.stop(made, range(made.n))
 
 
 async def increment(core: QuClient) -> int:

@@ -30,9 +30,9 @@ FAKE_REPLICA = """
 """
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
-    """A cluster of six that nobody changes."""
+    """A cluster of six that nobody changes.  It goes with its file: while it is down, its ports look free."""
     return cluster.create(tmp_path_factory.mktemp("cluster") / "c", clients=2)
 
 

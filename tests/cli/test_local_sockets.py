@@ -17,16 +17,15 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
+from tests.support.clusters import running
 
 PATIENCE_S = 120.0
 
 
 @pytest.fixture
 def up(tmp_path: Path) -> Iterator[Cluster]:
-    made = cluster.create(tmp_path / "c", b=1, clients=2)
-    processes.start_and_wait(made, range(made.n), ["--durability", "async"])
-    yield made
-    processes.stop(made, range(made.n))
+    with running(tmp_path / "c", b=1, clients=2) as made:
+        yield made
 
 
 def local_of(made: Cluster) -> list[bool]:

@@ -27,6 +27,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
+from tests.support.clusters import running
 from tests.support.programs import done, qunfs
 
 PATIENCE_S = 120.0
@@ -40,13 +41,8 @@ Spoilt = Callable[[Mapping[bytes, bytes]], Mapping[bytes, bytes | None]]
 @pytest.fixture
 def six(tmp_path: Path) -> Iterator[Cluster]:
     """Six replicas that run, and two clients."""
-    done("init", tmp_path / "c", "-b", "1", "--clients", "2")
-    made = cluster.load(tmp_path / "c")
-    try:
-        done("up", made.directory, *ASYNC)
+    with running(tmp_path / "c", b=1, clients=2) as made:
         yield made
-    finally:
-        processes.stop(made, range(made.n))
 
 
 @pytest.fixture(scope="module")

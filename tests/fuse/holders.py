@@ -13,6 +13,7 @@ from pathlib import Path
 from qunfs import cluster, mounts, processes
 from qunfs.fuse_client.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
+from tests.support.clusters import running
 from tests.support.programs import eventually, said, stopped
 
 PATIENCE_S = 120.0
@@ -140,11 +141,8 @@ def running_site(clients: int) -> Iterator[Site]:
     with contextlib.ExitStack() as endings:
         base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
         base.chmod(0o755)
-        said("init", base / "c", "-b", "1", "--clients", str(clients))
-        site = Site(cluster.load(base / "c"), endings)
-        endings.callback(processes.stop, site.cluster, range(site.cluster.n))
+        site = Site(endings.enter_context(running(base / "c", b=1, clients=clients)), endings)
         watchdog = threading.Timer(HANG_S, lambda: [mount.process.kill() for mount in site.mounts])
         watchdog.start()
         endings.callback(watchdog.cancel)
-        said("up", base / "c", "--durability", "async")
         yield site

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, mounts, processes
-from tests.support.programs import done
+from qunfs import mounts
+from tests.support.clusters import SharedCluster
 from tests.support.threads import at_once
 
 CLIENTS = 3
@@ -43,32 +43,17 @@ libc = ctypes.CDLL(None, use_errno=True)
 
 
 @pytest.fixture(scope="module")
-def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Path]]:
+def three(shared_cluster: SharedCluster) -> Iterator[list[Path]]:
     """The mount points of three clients."""
-    base = tmp_path_factory.mktemp("many")
-    done("init", base / "c", "-b", "1", "--clients", str(CLIENTS))
-    made, mountpoints = cluster.load(base / "c"), []
-    try:
-        done("up", base / "c", "--durability", "async")
-        for client in made.clients:
-            mountpoint = base / client.name
-            mountpoint.mkdir()
-            done("mount", base / "c", mountpoint, "--client", client.name, "-o", "attr_timeout=0,entry_timeout=0")
-            mountpoints.append(mountpoint)
-        yield mountpoints
-        for log in (base / "c" / "log").glob("mount-*"):
-            assert "Traceback" not in log.read_text()
-    finally:
-        for mountpoint in mountpoints:
-            done("umount", "-z", mountpoint)
-        processes.stop(made, range(made.n))
+    with contextlib.ExitStack() as stack:
+        asking = "attr_timeout=0,entry_timeout=0"
+        yield [stack.enter_context(shared_cluster.mounted(asking, lazily=True)) for _ in range(CLIENTS)]
 
 
 @pytest.fixture
 def places(three: list[Path], request: pytest.FixtureRequest) -> Iterator[list[Path]]:
     """A new directory as each mount sees it; system calls that hang end with the mounts, and the test fails."""
-    made = cluster.load(three[0].parent / "c")
-    watchdog = threading.Timer(HANG_S, lambda: [os.kill(record.pid, 9) for record in mounts.records(made)])
+    watchdog = threading.Timer(HANG_S, lambda: [os.kill(pid, 9) for one in three for pid in mounts.daemons_of(one)])
     watchdog.start()
     (three[0] / request.node.name).mkdir()
     yield [mountpoint / request.node.name for mountpoint in three]

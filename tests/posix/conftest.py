@@ -46,6 +46,10 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
     if request.param == NFS:
         yield Path(NFS_DIRECTORY)
         return
+    if request.param == MOUNT:
+        with request.getfixturevalue("shared_cluster").mounted(lazily=True) as mountpoint:
+            yield mountpoint
+        return
     number = next(_numbers)
     where = base / f"{request.param}{number}"
     where.mkdir()
@@ -53,7 +57,7 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
         yield where
         return
     cluster = base / f"cluster{number}"
-    done("init", cluster, "-b", "1", *["--contents", "replicated"] * (request.param == REPLICATED))
+    done("init", cluster, "-b", "1", "--contents", "replicated")
     try:
         done("up", cluster, "--durability", "async")
         done("mount", cluster, where)

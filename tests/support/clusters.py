@@ -1,22 +1,27 @@
-"""Clusters of real processes."""
+"""Clusters of real processes: one that tests share, and a test's own."""
 
 import json
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
+from typing import Any
 
-from qunfs import cluster, processes
+from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
 from tests.support.programs import done
 
+ASYNC = ("--durability", "async")
+SHARED_CLIENTS = 12
+
 
 @contextmanager
-def running(directory: Path, b: int) -> Iterator[Cluster]:
-    """A new cluster whose replicas run."""
-    done("init", directory, "-b", str(b))
-    made = cluster.load(directory)
+def running(directory: Path, **options: Any) -> Iterator[Cluster]:
+    """A new cluster whose replicas run, for tests that stop, damage, change or count.  ``options``: cluster.create."""
+    made = cluster.create(directory, **options)
     try:
-        done("up", directory, "--durability", "async")
+        processes.start_and_wait(made, range(made.n), ASYNC)
         yield made
     finally:
         processes.stop(made, range(made.n))
@@ -25,3 +30,52 @@ def running(directory: Path, b: int) -> Iterator[Cluster]:
 def status(made: Cluster) -> dict[str, object]:
     told: dict[str, object] = json.loads(done("status", made.directory, "--json"))
     return told
+
+
+class SharedCluster:
+    """Six replicas that nobody stops or changes.  Each test works in a new directory, and leaves the rest alone."""
+
+    def __init__(self, made: Cluster) -> None:
+        self.cluster = made
+        self._free = [client.name for client in made.clients]
+        self._numbers = count()
+
+    @contextmanager
+    def client(self) -> Iterator[str]:
+        """The name of a client that nobody else uses within the block."""
+        name = self._free.pop(0)
+        try:
+            yield name
+        finally:
+            self._free.append(name)
+
+    @contextmanager
+    def mounted(self, options: str = "", lazily: bool = False) -> Iterator[Path]:
+        """A mount that every user gets to.  It must log no traceback and, unless ``lazily``, be idle at the end."""
+        mountpoint = self.cluster.directory.with_name(f"m{next(self._numbers)}")
+        mountpoint.mkdir()
+        with self.client() as name:
+            done("mount", self.cluster.directory, mountpoint, "--client", name, *(["-o", options] if options else []))
+            log = self.log_of(mountpoint)
+            try:
+                yield mountpoint
+            except BaseException:
+                lazily = True
+                raise
+            finally:
+                done("umount", mountpoint, *["-z"] * lazily)
+        assert "Traceback" not in log.read_text(), log.read_text()
+
+    def log_of(self, mountpoint: Path) -> Path:
+        """While it is mounted."""
+        (record,) = [one for one in mounts.records(self.cluster) if one.mountpoint == str(mountpoint)]
+        return Path(record.log)
+
+
+@contextmanager
+def sharing() -> Iterator[SharedCluster]:
+    """Tests ask for the fixture ``shared_cluster``, which is one of these for each process."""
+    with tempfile.TemporaryDirectory(prefix="qunfs-") as base:
+        Path(base).chmod(0o755)  # other users must get there
+        with running(Path(base).resolve() / "c", b=1, clients=SHARED_CLIENTS) as made:
+            yield SharedCluster(made)
