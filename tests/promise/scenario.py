@@ -102,7 +102,7 @@ class Scenario:
         self.scrape("replica", replica)
         step("down", "down c")
         step("status when down", "status c --json")
-        step("check when down", "status c --check")
+        step("check when down", "status c --check --timeout 1")
         step("fsck without a cluster", "fsck nowhere")
         step("counter", f"bench counter -b 0 --clients 1 --seconds 0.2 --warm-up 0 {BRIEFLY}")
         step("postmark", f"bench postmark -b 0 --files 5 --transactions 10 {BRIEFLY}")
