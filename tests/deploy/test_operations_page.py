@@ -37,7 +37,7 @@ def exit_in(output: str) -> list[str]:
 
 
 @needs_fuse
-@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl: run scripts/setup --for-tests")
 def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pytest.FixtureRequest) -> None:
     for server in range(7):
         site.add(f"server{server}", f"10.0.0.1{server}")

@@ -15,7 +15,9 @@ import pytest
 QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 PATIENCE_S = 240.0
 
-needs_fuse = pytest.mark.skipif(not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs FUSE")
+needs_fuse = pytest.mark.skipif(
+    not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs FUSE: no access to /dev/fuse"
+)
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:
