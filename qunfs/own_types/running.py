@@ -41,7 +41,8 @@ def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
     version = method.of._version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
     if method.is_update:
-        registry.register(Method(method.commit, version, MethodClass.UPDATE, partial(_commit, method), grows=True))
+        body = partial(_commit, method)
+        registry.register(Method(method.commit, version, MethodClass.UPDATE, body, grows=True, alone=True))
 
 
 def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:

@@ -11,9 +11,10 @@ from qunfs.own_types.running import Outcome, register
 from qunfs.own_types.values import packed, unpacked
 from qunfs.protocol.model.errors import LocalError, ObjectDamaged
 from qunfs.protocol.model.lease import is_lease_object
-from qunfs.protocol.model.operation import Code, Credentials, Operation, Registry
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import GROUP, VOID, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.replica.execution import run_method
+from qunfs.protocol.replica.execution import run_method, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.api import shelf
 
@@ -26,14 +27,18 @@ for each in shelf.shelf._methods.values():
     register(METHODS, each)
 
 
+def operation_of(called, args, expected=b"", name="x", obj=X):
+    argument = pack((name, packed([list(args), {}], "arguments"), expected))
+    return Operation((obj,), (OWN_TYPE,), called, VERSION, argument, Credentials(0, 0))
+
+
 class Stored:
     def __init__(self, rows=None):
         self.view = Overlay(rows or MemoryRows(), b"r", {})
 
-    def run(self, called, args, expected=b"", name="x", obj=X):
-        argument = pack((name, packed([list(args), {}], "arguments"), expected))
-        operation = Operation((obj,), (OWN_TYPE,), called, VERSION, argument, Credentials(0, 0))
-        return run_method(METHODS.find(called, VERSION), operation, {obj: self.view})
+    def run(self, called, *what, **where):
+        operation = operation_of(called, *what, **where)
+        return run_method(METHODS.find(called, VERSION), operation, {operation.objects[0]: self.view})
 
     def trial(self, method, *args, **where):
         return Outcome(*unpacked(self.run(method.trial, args, **where).answer))
@@ -106,6 +111,19 @@ def test_a_method_runs_on_no_object_but_that_of_its_type_and_name(obj):
     expected = Stored().trial(shelf.put, "a").pending
     assert stored.run(shelf.put.commit, ["a"], expected, obj=obj).code is Code.BAD_ARGUMENT
     assert stored.view.writes == {}
+
+
+def test_a_group_leaves_replicas_alike_whether_or_not_they_have_the_type():
+    root = Credentials(0, 0)
+    own = operation_of(shelf.put.commit, ["a"], Stored().trial(shelf.put, "a").pending)
+    members = (Operation((ROOT,), ("dir",), VOID, 1, pack(None), root), own)
+    group = Operation((ROOT, X), ("dir", OWN_TYPE), GROUP, 1, b"", root, home=ROOT, sequence=1, members=members)
+    written = []
+    for registry in (METHODS, Registry()):
+        views = {ROOT: Stored().view, X: Stored().view}
+        assert run_update(registry.find(GROUP, 1), group, 1, 1, views, DEFAULT_LIMITS, registry).effective
+        written.append([view.writes for view in views.values()])
+    assert written[0] == written[1]
 
 
 def test_two_names_with_one_id_do_not_share_a_state(monkeypatch):

@@ -117,6 +117,8 @@ class Method:
     """For queries: from an answer, the (object, type, method) whose answer travels along, such as LOOKUP's child."""
     grows: bool = False
     """For updates: whether it is refused where disks are full."""
+    alone: bool = False
+    """For updates that replicas may lack or differ on: no group may have one, for they would all accept the group."""
 
 
 NO_ARGUMENT: Final = b"\xc0"

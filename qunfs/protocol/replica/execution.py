@@ -174,7 +174,7 @@ def digest_of(answers: list[bytes]) -> bytes:
 
 def _run_member(registry: Registry | None, member: Operation, views: dict[int, Overlay], reports: bool) -> Execution:
     method = None if registry is None else registry.find(member.method, member.version)
-    if method is None or method.kind is not MethodClass.UPDATE:
+    if method is None or method.kind is not MethodClass.UPDATE or method.alone:
         return _BAD_ARGUMENT
     own = {obj: views[obj] for obj in member.objects}
     earlier = {obj: view.writes.copy() for obj, view in own.items()}
