@@ -17,7 +17,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.object_type import MethodError, OwnMethod
-from qunfs.own_types.running import Outcome, register
+from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
@@ -32,7 +32,7 @@ _LOOK_S: Final = 0.25
 _ANSWER_S: Final = 2.0
 _NOT_DETERMINISTIC: Final = (
     "it is not deterministic: on the same state it gives different results or changes; "
-    "use no clock, randomness, global variable or order of a set"
+    "use no clock, randomness, global variable or order of a set, and stay well below a second"
 )
 
 
@@ -82,28 +82,35 @@ class Client:
         return result
 
     async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> Outcome:
-        """The trial, and commits until one has met the state that it expects."""
-        obj = id_of(method.of.name, name)
+        """The trial, and commits until one has met the state that it expects.  An error in it has changed nothing."""
+        obj, token = id_of(method.of.name, name), secrets.token_bytes(TOKEN_BYTES)
 
-        def call(called: str, expected: bytes) -> Call:
-            argument = pack((name, arguments, expected))
+        def call(called: str, expected: bytes = b"", since: int = 0) -> Call:
+            argument = pack(Argument(name, arguments, token, expected, since))
             return Call(called, ((obj, OWN_TYPE),), argument, self._credentials, obj, version=method.of._version)
 
-        waiting = _Waiting(call(method.trial, b""), trio.current_time() + _LOOK_S)
+        waiting = _Waiting(call(method.trial), trio.current_time() + _LOOK_S)
         self._waiting.add(waiting)
+        tried: Outcome | None = None
+        why = _NOT_DETERMINISTIC
         try:
             with waiting.scope:
                 outcome = await self._try(method, waiting.trial)
                 while outcome.pending:
-                    before = outcome
-                    outcome = await self._commit(method, call(method.commit, before.pending))
-                    if outcome.pending and outcome.updates == before.updates:
+                    tried = outcome
+                    outcome = await self._commit(method, call(method.commit, tried.pending, tried.updates))
+                    if not outcome.result and not outcome.error:
+                        return tried
+                    if outcome.is_open or outcome.updates == tried.updates:
+                        why = outcome.error if outcome.is_open else why
                         break
                 else:
                     return outcome
         finally:
             self._waiting.remove(waiting)
-        return Outcome(0, _NOT_DETERMINISTIC)
+        if tried is None:
+            return Outcome(0, why)
+        raise OperationRefused(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
 
     async def _try(self, method: OwnMethod[..., Any], trial: Call) -> Outcome:
         try:

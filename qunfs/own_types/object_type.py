@@ -2,6 +2,7 @@
 
 import inspect
 import re
+import traceback
 from collections.abc import Callable, MutableMapping
 from dataclasses import dataclass
 from hashlib import blake2b
@@ -83,6 +84,9 @@ class ObjectType:
         method = OwnMethod(self, _checked(function.__name__), is_update, function)
         if method.name in self._methods:
             raise LocalError(f"{method} is defined twice: rename one")
+        callers = traceback.walk_stack(inspect.currentframe())
+        if all(frame.f_globals.get("__file__") != self._file for frame, _ in callers):
+            raise LocalError(f"{method} is added outside {self._file}, the only file that replicas get: move it there")
         if inspect.iscoroutinefunction(function):
             raise LocalError(f"{method} is async, but a replica runs a method in one go: use a plain def")
         self._methods[method.name] = method

@@ -1,32 +1,45 @@
 """Running a user's method in a replica: whatever it does ends in an answer."""
 
-import signal
+import time
 import traceback
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from hashlib import blake2b
-from types import FrameType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from qunfs.own_types.ids import full_name, id_of
 from qunfs.own_types.object_type import OwnMethod
 from qunfs.own_types.state import RowState
+from qunfs.own_types.time_limit import TooSlow, limited
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.recent_cache import Recent
 
-SECONDS_MAX: Final = 1.0
-"""A replica serves nobody else while a method runs."""
-_AGAIN_S: Final = 0.001
-_STORE: Final = ("qunfs.protocol.", "qunfs.server.")
+TOKEN_BYTES: Final = 12
+TOKENS_KEPT: Final = 4096
+"""Of an object's last updates.  The protocol remembers only 16 sessions of a client, and each connect is one."""
+_TOKEN_ROWS: Final = b"C"
 _HEADER_ROW: Final = b"H"
-"""The object's full name, and how many updates it has had."""
+_SLOW_S: Final = 0.1
 _ERROR_CHARACTERS_MAX: Final = 1000
 
 
+class Argument(NamedTuple):
+    """Of a trial and of a commit."""
+
+    name: str
+    arguments: bytes
+    token: bytes
+    """Random, and the same in all requests of one call."""
+    expected: bytes = b""
+    """Of a commit: the trial's ``pending``."""
+    since: int = 0
+    """Of a commit: the trial's ``updates``."""
+
+
 class Outcome(NamedTuple):
-    """What comes of a call; every answer is one."""
+    """What comes of a call; every answer is one.  That of a commit which has taken effect has nothing to add."""
 
     updates: int
     """How many the object had had before."""
@@ -34,10 +47,24 @@ class Outcome(NamedTuple):
     result: bytes = b""
     pending: bytes = b""
     """The digest of the result and the changes, if there are changes and they have not been made."""
+    is_open: bool = False
+    """Whether this error says nothing about what another copy of the request does, or has done."""
+
+
+class _Header(NamedTuple):
+    full_name: bytes
+    updates: int = 0
+    digest: bytes = b""
+    """Of all changes so far, and so of the state."""
+
+
+_Changes: TypeAlias = list[tuple[bytes, bytes | None]]
+_slow_runs: Final[Recent[object, tuple[Outcome, _Changes]]] = Recent(8)
+"""A client repeats a request that gets no quick answer.  To run each copy would keep the replica busy for ever."""
 
 
 def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
-    """Enter its trial and, of an update, its commit.  The argument of both is (object's name, arguments, digest)."""
+    """Enter its trial and, of an update, its commit."""
     version = method.of._version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
     if method.is_update:
@@ -46,46 +73,73 @@ def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
 
 
 def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
-    return pack(_run(method, views, context)[0])
+    return pack(_run(method, *_opened(method, views, context))[0])
 
 
 def _commit(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Make the changes if they are those that the client expects; else this is another trial."""
-    outcome, changes = _run(method, views, context)
-    name, _, expected = context.argument
-    if not changes or outcome.pending != expected:
+    call, view, header = _opened(method, views, context)
+    if header.updates - call.since > TOKENS_KEPT:
+        error = f"the object has had more than {TOKENS_KEPT:,} other updates during this call"
+        return MethodFailed(pack(Outcome(header.updates, error, is_open=True)))
+    for update in range(call.since, header.updates):
+        if view.get(_token_row(update)) == call.token:
+            return MethodFailed(pack(Outcome(update)))
+    outcome, changes = _run(method, call, view, header)
+    if not changes or outcome.pending != call.expected:
         return MethodFailed(pack(outcome))
-    (view,) = views.values()
     for row, value in changes:
         if value is None:
             view.delete(row)
         else:
             view.put(row, value)
-    view.put(_HEADER_ROW, pack((full_name(method.of.name, name), outcome.updates + 1)))
-    return pack(outcome._replace(pending=b""))
+    view.put(_token_row(header.updates), call.token)
+    view.put(_HEADER_ROW, pack((header.full_name, header.updates + 1, _digest(header.digest + outcome.pending))))
+    return pack(Outcome(header.updates))
 
 
-def _run(
+def _token_row(update: int) -> bytes:
+    return _TOKEN_ROWS + (update % TOKENS_KEPT).to_bytes(2)
+
+
+def _digest(data: bytes) -> bytes:
+    return blake2b(data, digest_size=32).digest()
+
+
+def _opened(
     method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context
-) -> tuple[Outcome, list[tuple[bytes, bytes | None]]]:
-    """Changes nothing.  Raises what the store raises, and anything for a call that no correct client sends."""
-    name, arguments, _ = context.argument
-    encoded(name, "the name of an object")
-    if context.objects != (id_of(method.of.name, name),):
+) -> tuple[Argument, ObjectView, _Header]:
+    """Raises what the store raises, and anything for a call that no correct client sends."""
+    call = Argument(*context.argument)
+    encoded(call.name, "the name of an object")
+    if context.objects != (id_of(method.of.name, call.name),):
         raise ValueError("not the object of that name")
+    if not isinstance(call.token, bytes) or len(call.token) != TOKEN_BYTES:
+        raise ValueError("not a token")
     (view,) = views.values()
-    own_name, header = full_name(method.of.name, name), view.get(_HEADER_ROW)
-    holder, updates = (own_name, 0) if header is None else unpacked(header)
-    if holder != own_name:
-        return Outcome(updates, "another object has the same id: choose another name"), []
+    stored = view.get(_HEADER_ROW)
+    return call, view, _Header(full_name(method.of.name, call.name)) if stored is None else _Header(*unpacked(stored))
+
+
+def _run(method: OwnMethod[..., Any], call: Argument, view: ObjectView, header: _Header) -> tuple[Outcome, _Changes]:
+    """Changes nothing."""
+    if header.full_name != full_name(method.of.name, call.name):
+        return Outcome(header.updates, "another object has the same id: choose another name"), []
+    key, began = (method, call.token, call.arguments, header), time.monotonic()
+    run = _slow_runs.get(key)
+    if run is None:
+        run = _run_anew(method, call.arguments, RowState(view), header.updates)
+        if time.monotonic() - began >= _SLOW_S:
+            _slow_runs.put(key, run)
+    return run
+
+
+def _run_anew(method: OwnMethod[..., Any], arguments: bytes, state: RowState, updates: int) -> tuple[Outcome, _Changes]:
     args, kwargs = unpacked(arguments)
-    state = RowState(view)
     try:
-        with _time_limit():
-            result = packed(method(state, *args, **kwargs), "the result")
-            changes = state.changes()
+        result, changes = limited(lambda: (packed(method(state, *args, **kwargs), "the result"), state.changes()))
     except BaseException as error:  # SystemExit too
-        return Outcome(updates, _in_words(error, method.of._file)), []
+        return Outcome(updates, _in_words(error, method.of._file), is_open=isinstance(error, TooSlow)), []
     finally:
         if state.failure is not None:
             raise state.failure
@@ -93,36 +147,13 @@ def _run(
         return Outcome(updates, result=result), []
     if not method.is_update:
         return Outcome(updates, "a query must not change the state: make it an update"), []
-    return Outcome(updates, "", result, blake2b(pack((result, changes)), digest_size=32).digest()), changes
-
-
-class TooSlow(BaseException):
-    """Not an Exception, which the method might catch."""
-
-
-def _interrupt(_number: int, frame: FrameType | None) -> None:
-    if frame is not None and frame.f_globals.get("__name__", "").startswith(_STORE):  # its caches must stay whole
-        signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
-        return
-    raise TooSlow(f"it ran for more than {SECONDS_MAX:g} s")
-
-
-@contextmanager
-def _time_limit() -> Iterator[None]:
-    """Replicas may differ on whether it is reached.  That is safe, like all else that is not deterministic."""
-    if signal.getsignal(signal.SIGALRM) is not _interrupt:
-        signal.signal(signal.SIGALRM, _interrupt)
-    signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, 0)
+    return Outcome(updates, "", result, _digest(pack((result, changes)))), changes
 
 
 def _in_words(error: BaseException, file: str) -> str:
-    """The same at each replica: so no path, and no line where time happened to run out."""
+    """The same at each replica: so no path."""
     text = f"{type(error).__name__}: {error}".removesuffix(": ")[:_ERROR_CHARACTERS_MAX]
     lines = [line for frame, line in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename == file]
-    if lines and not isinstance(error, TooSlow):
+    if lines:
         text += f" (line {lines[-1]})"
     return text.encode(errors="backslashreplace").decode()

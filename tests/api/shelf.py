@@ -1,8 +1,10 @@
 """A type for the tests, with methods that keep the rules and methods that break them."""
 
+import contextlib
 import os
 import random
 import sys
+import time
 
 import qunfs
 
@@ -66,6 +68,14 @@ def toss(state):
 
 
 @shelf.update
+def dawdle(state, seconds):
+    global calls
+    calls += 1
+    time.sleep(seconds)
+    return append(state, seconds)
+
+
+@shelf.update
 def careless(state):
     try:
         return state["a"]
@@ -90,6 +100,11 @@ def misbehave(state, how):
         case "spin in the store":
             while True:
                 len(state)
+        case "spin and catch all":
+            for _ in range(2):
+                with contextlib.suppress(BaseException):
+                    while True:
+                        pass
         case "return a set":
             return {1}
         case "store a huge number":

@@ -1,13 +1,15 @@
 """What a replica makes of a call of a user's method, without processes."""
 
+import os
+
 import pytest
 
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, is_valid
-from qunfs.own_types import running
+from qunfs.own_types import running, time_limit
 from qunfs.own_types.ids import OWN_TYPE, id_of, is_own
 from qunfs.own_types.object_type import ObjectType
-from qunfs.own_types.running import Outcome, register
+from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import packed, unpacked
 from qunfs.protocol.model.errors import LocalError, ObjectDamaged
 from qunfs.protocol.model.lease import is_lease_object
@@ -27,8 +29,9 @@ for each in shelf.shelf._methods.values():
     register(METHODS, each)
 
 
-def operation_of(called, args, expected=b"", name="x", obj=X):
-    argument = pack((name, packed([list(args), {}], "arguments"), expected))
+def operation_of(called, args, expected=b"", name="x", obj=X, token=None, since=0):
+    token = token or os.urandom(TOKEN_BYTES)
+    argument = pack(Argument(name, packed([list(args), {}], "arguments"), token, expected, since))
     return Operation((obj,), (OWN_TYPE,), called, VERSION, argument, Credentials(0, 0))
 
 
@@ -45,9 +48,9 @@ class Stored:
 
     def call(self, method, *args):
         outcome = self.trial(method, *args)
+        assert outcome.error == ""
         if outcome.pending:
-            outcome = Outcome(*unpacked(self.run(method.commit, args, outcome.pending).answer))
-        assert (outcome.error, outcome.pending) == ("", b"")
+            assert self.run(method.commit, args, outcome.pending, since=outcome.updates).effective
         return unpacked(outcome.result)
 
 
@@ -70,6 +73,7 @@ def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
         ("recurse", "RecursionError"),
         ("spin", "TooSlow"),
         ("spin in the store", "TooSlow"),
+        ("spin and catch all", "TooSlow"),
         ("return a set", "TypeError: the result cannot be packed"),
         ("store a huge number", "TypeError: state['n'] cannot be packed"),
         ("store too much", "ValueError: it changes 300,0"),
@@ -79,11 +83,36 @@ def test_the_state_is_like_a_dict_in_the_order_of_its_keys():
 )
 def test_a_broken_rule_is_an_answer_and_changes_nothing(how, error, monkeypatch):
     if error == "TooSlow":
-        monkeypatch.setattr(running, "SECONDS_MAX", 0.01)
+        monkeypatch.setattr(time_limit, "SECONDS_MAX", 0.01)
     stored = Stored()
     run = stored.run(shelf.misbehave.commit, [how])
     assert Outcome(*unpacked(run.answer)).error.startswith(error)
     assert (run.effective, stored.view.writes) == (False, {})
+
+
+def test_a_commit_that_comes_again_is_recognised_or_left_open_but_never_run(monkeypatch):
+    monkeypatch.setattr(running, "TOKENS_KEPT", 3)
+    stored, token = Stored(), bytes(TOKEN_BYTES)
+    commit = (shelf.put.commit, ["a", 0], stored.trial(shelf.put, "a", 0).pending)
+    assert stored.run(*commit, token=token).effective
+    outcomes = []
+    for value in (1, 2, 3):
+        stored.call(shelf.put, "a", value)
+        outcomes.append(Outcome(*unpacked(stored.run(*commit, token=token).answer)))
+        assert stored.call(shelf.contents) == {"a": value}
+    assert outcomes[:2] == [Outcome(0)] * 2
+    assert outcomes[2].is_open
+
+
+def test_a_slow_method_runs_once_for_all_requests_of_a_call_on_one_state(monkeypatch):
+    monkeypatch.setattr(running, "_SLOW_S", 0)
+    stored, rival, token, before = Stored(), Stored(), os.urandom(TOKEN_BYTES), shelf.calls
+    stored.call(shelf.put, "items", [])
+    rival.call(shelf.put, "items", [0])
+    (outcome,) = {stored.trial(shelf.dawdle, 0, token=token) for _ in range(3)}
+    assert stored.run(shelf.dawdle.commit, [0], outcome.pending, token=token, since=1).effective
+    assert (unpacked(outcome.result), shelf.calls - before) == (1, 1)
+    assert unpacked(rival.trial(shelf.dawdle, 0, token=token).result) == 2
 
 
 def test_a_tuple_is_refused_and_does_not_come_back_as_a_list():
@@ -159,6 +188,8 @@ def test_what_cannot_be_served_is_refused_where_it_is_declared():
     for wrong, why in [(later, "async"), (twice, "defined twice"), (lambda state: 0, "identifier")]:
         with pytest.raises(LocalError, match=why):
             kind.update(wrong)
+    with pytest.raises(LocalError, match=r"outside .*shelf\.py"):
+        shelf.shelf.query(twice)
     with pytest.raises(LocalError, match="identifier"):
         ObjectType("../x")
     with pytest.raises(LocalError, match="give it its own"):

@@ -5,6 +5,7 @@ import runpy
 import subprocess
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,8 @@ from qunfs import processes
 from qunfs.fsck.lagging import settle
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.installed import register_all
+from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, Roll
 from qunfs.protocol.model.operation import Operation, Registry
 from qunfs.protocol.model.packing import pack
@@ -22,7 +25,7 @@ from tests.api.shelf import append, contents, misbehave, put, shelf, toss, two_f
 
 SOURCE = Path(__file__).with_name("shelf.py").read_text()
 COINS = id_of("shelf", "coins")
-ALL_OF_COINS = pack(("coins", pack([[], {}]), b""))
+ALL_OF_COINS = pack(Argument("coins", pack([[], {}]), bytes(TOKEN_BYTES)))
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +75,40 @@ async def test_contending_updates_take_effect_once_each_and_in_the_order_of_thei
     assert len(set(places.values())) == 40
 
 
+async def test_an_update_takes_effect_once_however_many_connect_under_its_name_before_its_retry(cluster, monkeypatch):
+    others = list(range(DEFAULT_LIMITS.sessions_per_client))
+    async with qunfs.connect(cluster) as client:
+        update = client._core.update
+
+        async def retried_late(call):
+            monkeypatch.undo()
+            call = replace(call, session=os.urandom(16), sequence=1)
+            await update(call)
+            for item in others:
+                async with qunfs.connect(cluster) as other:
+                    await other.call(append, "retried", item)
+            return await update(call)
+
+        monkeypatch.setattr(client._core, "update", retried_late)
+        assert await client.call(append, "retried", "once") == 1
+        assert await client.call(contents, "retried") == {"items": ["once", *others]}
+
+
+@pytest.mark.parametrize("answer", [Outcome(1, "TooSlow", is_open=True), Outcome(0, "unlike the trial"), None])
+async def test_an_update_that_may_take_effect_is_no_method_error(cluster, monkeypatch, answer):
+    async with qunfs.connect(cluster) as client:
+
+        async def update(_call):
+            if answer is None:  # replicas disagree
+                next(iter(client._waiting)).scope.cancel()
+            await trio.lowlevel.checkpoint()
+            return pack(answer)
+
+        monkeypatch.setattr(client._core, "update", update)
+        with pytest.raises(qunfs.OperationRefused, match="may or may not take effect"):
+            await client.call(append, "open", 1)
+
+
 async def test_methods_that_misbehave_are_errors_and_harm_neither_object_nor_replica(cluster):
     before = pids(cluster)
     async with qunfs.connect(cluster) as client:
@@ -81,13 +118,14 @@ async def test_methods_that_misbehave_are_errors_and_harm_neither_object_nor_rep
             ("return a set", "cannot be packed"),
             ("answer at random", "not deterministic"),
             ("store its process", "not deterministic"),
-            ("count its calls", "not deterministic"),
             ("spin", "more than 1 s"),
         ]:
             with pytest.raises(qunfs.MethodError, match=f"shelf.misbehave of 'x': .*{why}"):
                 await client.call(misbehave, "x", how)
         with pytest.raises(qunfs.MethodError, match="not deterministic"):
             await client.call(whose, "x")
+        with pytest.raises(qunfs.QunfsError, match="not deterministic"):
+            await client.call(misbehave, "x", "count its calls")
         await client.call(put, "x", "b", 2)
         assert await client.call(contents, "x") == {"a": 1, "b": 2}
     assert pids(cluster) == before
@@ -105,7 +143,7 @@ async def test_a_liar_changes_no_result_and_cannot_have_a_method_blamed(cluster,
 async def test_a_method_on_which_replicas_agree_by_chance_leaves_them_alike(cluster):
     async with qunfs.connect(cluster) as client:
         for _ in range(5):
-            with suppress(qunfs.MethodError):
+            with suppress(qunfs.MethodError, qunfs.OperationRefused):
                 await client.call(toss, "coins")
         await client.call(put, "coins", "done")
         trial = Operation((COINS,), (OWN_TYPE,), contents.trial, shelf._version, ALL_OF_COINS, qunfs.Credentials(0, 0))
