@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from qunfs.api.clusters import as_cluster
 from qunfs.cli.asking import credentials_of
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient, open_client
@@ -54,7 +55,6 @@ class Client:
         self._credentials = credentials_of(core.cluster.client(name))
         self._waiting: set[_Waiting] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
-        self._is_closed = False
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
         """One method for each NFSv3 procedure."""
 
@@ -63,8 +63,6 @@ class Client:
 
         Raises MethodError, OperationRefused, and TypeError or ValueError for what cannot be sent.
         """
-        if self._is_closed:
-            raise LocalError("this client is closed: use it inside the block of connect")
         if not isinstance(method, OwnMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
         encoded(name, "the name of an object")
@@ -172,6 +170,11 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
 
     Raises LocalError for a name that the cluster does not have, or keys that are missing.
     """
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        raise LocalError("a client needs trio: use trio.run, in a thread of its own if asyncio runs here") from None
+    cluster = as_cluster(cluster)
     raised: BaseException | None = None
     async with open_client(taken.checked(cluster), client, REGISTRY) as core, trio.open_nursery() as nursery:
         made = Client(core, client)
@@ -180,7 +183,6 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
             yield made
         except BaseException as error:  # to come out as itself, not in the groups of these nurseries
             raised = error
-        made._is_closed = True
         nursery.cancel_scope.cancel()
     if raised is not None:
         raise raised

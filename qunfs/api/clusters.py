@@ -15,6 +15,13 @@ from qunfs.protocol.model.errors import LocalError
 log = logging.getLogger(__name__)
 
 
+def as_cluster(given: object) -> Cluster:
+    """Raises TypeError for anything else, such as the directory that commands take."""
+    if not isinstance(given, Cluster):
+        raise TypeError(f"{given!r} is no Cluster: qunfs.load_cluster(directory) gives one")
+    return given
+
+
 def start_cluster(
     cluster: Cluster, *, types: Iterable[ObjectType] = (), durability: Literal["sync", "async"] = "sync"
 ) -> None:
@@ -27,7 +34,7 @@ def start_cluster(
         raise LocalError(f"durability {durability!r}: choose sync or async")
     if not all(isinstance(kind, ObjectType) for kind in kinds):
         raise TypeError("types takes instances of qunfs.ObjectType")
-    loaded = taken.checked(load(cluster.directory))
+    loaded = taken.checked(load(as_cluster(cluster).directory))
     here, running = starting.of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     install(loaded, here, running, kinds)
@@ -41,4 +48,4 @@ def start_cluster(
 
 def stop_cluster(cluster: Cluster) -> None:
     """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
-    units.stop(cluster, range(cluster.n))
+    units.stop(as_cluster(cluster), range(cluster.n))

@@ -310,6 +310,8 @@ class Driver(ABC, Generic[M]):
 
     async def _finish(self, ticket: int, is_short: bool = True) -> Any:
         """The result of an operation; only for a short one is trio kept waiting."""
+        if self._is_closed:
+            raise OperationGivenUp("this client is closed: use it inside the block that has opened it")
         waiter = self._waiters[ticket] = _Waiter()
         self._after_activity()
         try:

@@ -1,5 +1,6 @@
 """A user's type on real replicas, which all tests share."""
 
+import asyncio
 import os
 import runpy
 import subprocess
@@ -173,6 +174,20 @@ async def test_wrong_calls_are_errors_that_leave_the_block_as_themselves(cluster
                 await client.call(*arguments)
     with pytest.raises(qunfs.QunfsError, match="closed"):
         await client.call(contents, "x")
+    with pytest.raises(qunfs.QunfsError, match="closed"):
+        await client.nfs.getattr(qunfs.Credentials(0, 0), qunfs.ROOT)
+
+
+def test_a_directory_in_place_of_a_cluster_and_asyncio_in_place_of_trio_are_told_the_remedy(cluster):
+    async def connect(to):
+        async with qunfs.connect(to):
+            pass
+
+    for function in (qunfs.start_cluster, qunfs.stop_cluster, lambda to: trio.run(connect, to)):
+        with pytest.raises(TypeError, match="load_cluster"):
+            function(cluster.directory)
+    with pytest.raises(qunfs.QunfsError, match=r"trio\.run"):
+        asyncio.run(connect(cluster))
 
 
 async def test_an_edited_type_is_neither_served_by_the_old_code_nor_given_to_replicas_that_run(cluster, tmp_path):
