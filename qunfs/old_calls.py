@@ -78,7 +78,7 @@ def means(new: Function, /, *args: Any, **kwargs: Any) -> Any:
 def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
     """``bases`` came right after ``answer``, where there is a flag now."""
     place = _JOB_FIELDS.index("bases")
-    if len(args) > place and isinstance(args[place], list):
+    if len(args) > place and not isinstance(args[place], bool):
         return new(**_by_name(_JOB_FIELDS, args, kwargs))
     return new(*args, **kwargs)
 

@@ -6,7 +6,7 @@ directory known whole, and where lookups find nothing time and again a small one
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, TypeGuard
 
 from qunfs.fuse_client.errors import check
@@ -41,6 +41,7 @@ class OpenDirectory:
     """When the page was asked for, by the attribute cache's clock."""
     position: dict[int, int] = field(default_factory=dict)
     """Where in the page the listing goes on after a cookie."""
+    _: KW_ONLY  # releases differ in the order of the rest
     end: int = 0
     """The cookie of the last entry that was fetched: who goes on from there reads the directory in its order."""
     reached: int = 0

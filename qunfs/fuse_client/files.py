@@ -10,7 +10,7 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, TypeVar
 
 import pyfuse3
@@ -64,6 +64,7 @@ class OpenFile:
     """Whether the contents carry the mark."""
     cut: bool = False
     """Whether the contents carry the note of a cut."""
+    _: KW_ONLY  # releases differ in the order of the rest
     mending: bool = False
     """Whether changes are being told that an earlier mount had not reported."""
     mended_from: int | None = None
