@@ -67,7 +67,7 @@ MOVED: Final = {
     "qunfs.protocol.versions": "qunfs.protocol.store.versions",
     "qunfs.protocol.wire": "qunfs.protocol.model.parsing",
 }
-"""Modules, and where their contents are now."""
+"""Modules, and where their contents are now.  A package that has moved is listed with each of its modules."""
 
 RENAMED: Final = {
     "qunfs.bench.malevolent.REMEMBERED_MAX": "qunfs.bench.lying.REMEMBERED_MAX",
@@ -125,7 +125,7 @@ def attributes_of(module: str) -> Callable[[str], Any]:
             return import_module(old)
         if name == "__all__":
             renamed = [each.rpartition(".")[2] for each in RENAMED if each.rpartition(".")[0] == module]
-            return [each for each in vars(import_module(MOVED.get(module, module))) if each[0] != "_"] + renamed
+            return [each for each in dir(import_module(MOVED.get(module, module))) if each[0] != "_"] + renamed
         if module in MOVED and (name == "__file__" or not name.startswith("__")) and not _is_submodule(module, name):
             return _as_called_then(old, getattr(import_module(MOVED[module]), name))
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
@@ -149,7 +149,7 @@ class _OldModule(ModuleType):
     """What a program sets here is set in the module that has the code."""
 
     def __setattr__(self, name: str, value: object) -> None:
-        if name.startswith("__"):
+        if name.startswith("__") or isinstance(value, _OldModule):  # importing a module sets it in its package
             super().__setattr__(name, value)
         else:
             setattr(import_module(MOVED[self.__name__]), name, value)
@@ -167,14 +167,26 @@ class _Finder:
     def find_spec(
         self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None, /
     ) -> ModuleSpec | None:
+        if name not in MOVED:
+            return None
         loader: Any = self
-        return ModuleSpec(name, loader) if name in MOVED else None
+        return ModuleSpec(name, loader, is_package=any(each.startswith(f"{name}.") for each in MOVED))
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         return _OldModule(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
         vars(module)["__getattr__"] = attributes_of(module.__name__)
+
+    def get_code(self, name: str) -> CodeType | None:
+        """What ``python -m`` runs."""
+        return _code_of(MOVED[name])
+
+
+def _code_of(module: str) -> CodeType | None:
+    real: Any = find_spec(module)
+    code: CodeType | None = real.loader.get_code(module)
+    return code
 
 
 class _Forwarder:
@@ -200,10 +212,7 @@ class _Forwarder:
 
     def get_code(self, name: str) -> CodeType | None:
         """What ``python -m`` runs."""
-        new = MOVED.get(f"qunfs.{name}", f"qunfs.{name}")
-        real: Any = find_spec(new)
-        code: CodeType | None = real.loader.get_code(new)
-        return code
+        return _code_of(f"qunfs.{name}")
 
 
 _FORWARDER: Final = _Forwarder()

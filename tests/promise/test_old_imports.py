@@ -100,3 +100,24 @@ def test_a_program_of_the_first_release_runs() -> None:
     with temporary_directory() as directory:
         said = subprocess.check_output([sys.executable, "-c", PROGRAM, directory / "c"], text=True)
     assert said.split() == ["NFS3_OK", "NFS3ERR_EXIST"]
+
+
+MOVING = """
+import runpy
+from qunfs import metrics
+from qunfs.old_names import MOVED
+
+MOVED |= {"qunfs.then": "qunfs.metrics", "qunfs.then.where": "qunfs.metrics.address", "qunfs.run": "qunfs.bench.flood"}
+MOVED |= {"qunfs.then.page": "qunfs.metrics.page", "qunfs.earlier": "qunfs.then.where"}
+import qunfs.metrics.page, qunfs.then.page
+from qunfs.then import where
+from qunfs.earlier import *
+
+assert parse is where.parse is metrics.address.parse
+assert qunfs.then.page.serve is metrics.page.serve and metrics.page.__name__ == "qunfs.metrics.page"
+runpy.run_module("qunfs.run", run_name="__main__")
+"""
+
+
+def test_an_entry_is_enough_to_move_a_package_a_program_or_what_has_moved_before() -> None:
+    assert "usage:" in subprocess.check_output([sys.executable, "-c", MOVING, "--help"], text=True)
