@@ -22,6 +22,7 @@ MOUNT_VALUES = {
     float: ["=0", "=0.5", "=86400"],
     str: ["=9100", "=[::1]:9100"],
 }
+MOUNT_DEFAULTS = {"timeo": "qunfs.cli.mount_options:TIMEO", "cache_mb": "qunfs.blocks.cache:DISK_BYTES"}
 MOUNT_WORDS = (
     "rw exec atime hard defaults default_permissions _netdev nofail comment=a silent loud x-systemd.automount auto "
     "noauto user users nouser owner group suid nosuid dev nodev diratime nodiratime relatime norelatime strictatime "
@@ -123,6 +124,11 @@ def _mount_options(scripts):
             yield f"-o {word}", {"means": request.typed_options(request.parse_options([word]))}
         except refusal:
             continue
+    usual = resolve_name("fuse_client.mount:MountOptions")()
+    yield from ((f"-o {name}", {"default": getattr(usual, name)}) for name in ("attr_timeout", "entry_timeout"))
+    for name, constant in MOUNT_DEFAULTS.items():
+        if name in request.OPTION_TYPES:
+            yield f"-o {name}", {"default": resolve_name(constant)}
     if "mount.qunfs" in scripts:
         yield from ((f"mount.qunfs -o {name}", {}) for name in import_module("qunfs.cli.mount_helper")._FLAGS)
 

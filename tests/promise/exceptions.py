@@ -1,13 +1,20 @@
 """Every difference from a release that is allowed, with its reason.  One that no longer occurs fails the tests."""
 
 NEVER_WORKED = "PostMark counts in an int of C, and twice as many entries as files must fit into memory"
+LONGER = "51d6617 has one more field, and a tuple cannot unpack to both lengths"
+RENAMED = "status, fromdir_wcc, todir_wcc, replaced, replaced_attributes, moved, moved_attributes"
+SET = "mode, uid, gid, size, atime, mtime, wrote, store, generation"
 
 COMMANDS = {
     "qunfs demo --files: at most 2147483647": (NEVER_WORKED, "4934f9b", "51d6617"),
     "qunfs bench postmark --files: at most 2147483647": (NEVER_WORKED, "4934f9b", "51d6617"),
     "qunfs bench contents --files: at most 2147483647": (NEVER_WORKED, "51d6617"),
 }
-PYTHON = {}
+KEYS = {}
+PYTHON = {
+    f"qunfs.nfs.types:RENAME3res unpacks to: was {RENAMED}, is {RENAMED}, unfit": (LONGER, "4934f9b"),
+    f"qunfs.nfs.types:sattr3 unpacks to: was {SET}, is {SET}, when": (LONGER, "4934f9b"),
+}
 SCENARIO = {}
 
 

@@ -8,8 +8,14 @@ from pkgutil import resolve_name
 from tests.promise import signatures
 
 PACKAGES = ("qunfs", "bench", "server", "fuse_client")
-ALSO = ("qunfs:__version__", "qunfs.net.driver:open_client", "qunfs.nfs.service:MetadataService")
-"""Neither shown nor exported, but no program could work on the namespace without the last two."""
+ALSO = (
+    "qunfs:__version__",
+    "qunfs.net.driver:open_client",
+    "qunfs.nfs.service:MetadataService",
+    "qunfs.protocol.operation:Credentials",
+)
+"""Neither shown nor exported, but no program could work on the namespace without them, or without ``NFS_TYPES``."""
+NFS_TYPES = "qunfs.nfs.types"
 
 
 def defined(tree):
@@ -53,16 +59,18 @@ def exported(modules):
 
 def shown(pages):
     """What the examples import, what their pages call of the same modules, and what is called by its full name."""
-    found = list(ALSO)
+    found = [*ALSO, *(f"{NFS_TYPES}:{name}" for name in sorted(_own(NFS_TYPES)))]
     for page in pages:
         for module, imported in re.findall(r"^from (qunfs[\w.]*) import (.+)", page, re.MULTILINE):
-            own = {
-                name for name, each in vars(import_module(module)).items() if getattr(each, "__module__", "") == module
-            }
-            called = own.intersection(re.findall(r"`(\w+)\(", page))
+            called = _own(module).intersection(re.findall(r"`(\w+)\(", page))
             found += [f"{module}:{name}" for name in (*re.findall(r"\w+", imported), *called)]
         found += [":".join(each) for each in re.findall(r"\b(qunfs(?:\.\w+)*)\.(\w+)\(", page)]
     return found
+
+
+def _own(module):
+    found = vars(import_module(module)).items()
+    return {name for name, each in found if name[0] != "_" and getattr(each, "__module__", "") == module}
 
 
 def described(names):

@@ -5,7 +5,7 @@ import tempfile
 import tomllib
 from pathlib import Path
 
-from tests.promise import commands, names, records, scenario
+from tests.promise import commands, keys, names, records, scenario
 
 RUNS = 2
 """What only some runs of the scenario show is no promise."""
@@ -17,6 +17,7 @@ def main(tree, out):
     defined = names.defined(tree)
     records.write(out / "names.json", defined)
     records.write(out / "python.json", names.described(names.exported(defined) + names.shown(docs)))
+    records.write(out / "keys.json", keys.described(tree))
     scripts = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["scripts"]
     offered = commands.described(scripts, commands.shown(docs))
     records.write(out / "commands.json", offered)

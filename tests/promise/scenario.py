@@ -8,10 +8,13 @@ import re
 import socket
 import subprocess
 import sys
+import time
+from contextlib import closing, suppress
 from http.client import HTTPConnection
 
 from prometheus_client.parser import text_string_to_metric_families
 
+QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 BRIEFLY = "--attempts 1 --in . --json -"
 MEASURED = ("counter: ", "postmark: ")
 """A figure of these is null when a run is too short to measure it."""
@@ -33,7 +36,7 @@ class Scenario:
         return all(name in self.offered for name in (command, *flags))
 
     def start(self, line):
-        command = [sys.executable, "-m", "qunfs.cli.main", *line.split()]
+        command = [*QUNFS, *line.split()]
         return subprocess.run(command, cwd=self.place, capture_output=True, text=True, timeout=120, check=False)
 
     def step(self, name, line):
@@ -46,21 +49,32 @@ class Scenario:
 
     def serve(self, line, metrics):
         """The port of the metrics, if the release has some."""
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
-        has_metrics = self.has("up --metrics")
+        port, has_metrics = free_port(), self.has("up --metrics")
         done = self.start(f"{line} {metrics}{port}" if has_metrics else line)
         assert done.returncode == 0, done.stderr
         return port if has_metrics else None
 
     def scrape(self, who, port):
         if port is not None:
-            connection = HTTPConnection("127.0.0.1", port, timeout=60)
-            connection.request("GET", "/metrics")
-            self.facts |= {
-                f"{who}: {name}": [kind] for name, kind in metrics_of(connection.getresponse().read().decode())
-            }
-            connection.close()
+            self.facts |= {f"{who}: {name}": [kind] for name, kind in metrics_of(patiently(page_at, port))}
+
+    def status_with(self, name, key):
+        """Mounts and NFS servers tell their figures once a second."""
+        for _ in range(20):
+            self.step(name, "status c --json")
+            if f"{name}: {key}" in self.facts:
+                break
+
+    def serve_nfs(self):
+        port, metrics = free_port(), free_port()
+        line = f"nfs c --listen 127.0.0.1:{port} --metrics {metrics}"
+        with subprocess.Popen([*QUNFS, *line.split()], cwd=self.place) as server:
+            try:
+                self.scrape("nfs", metrics)
+                with patiently(connect, port):
+                    self.status_with("status with nfs", ".mounts[].nfs_clients[]")
+            finally:
+                server.terminate()
 
     def live(self):
         step = self.step
@@ -75,11 +89,8 @@ class Scenario:
         (self.place / "m/d/lost").write_bytes(b"lost")
         step("mount again", "mount c m")
         step("inspect", "inspect m/d/kept --json")
-        step("check", "status c --check")
-        for _ in range(20):  # a mount tells its figures once a second
-            step("status", "status c --json")
-            if "status: .mounts[].statistics.updates" in self.facts:
-                break
+        step("check", "status c --check --json")
+        self.status_with("status", ".mounts[].statistics.updates")
         self.scrape("mount", mount)
         step("umount", "umount m")
         step("umount again", "umount m")
@@ -87,6 +98,7 @@ class Scenario:
         step("dump", "dump c dumped")
         step("load into a used cluster", "load dumped c")
         step("client add", "client add c guest")
+        step("client list", "client list c --json")
         step("client remove of nobody", "client remove c nobody")
         (lost,) = [
             each for each in self.place.glob("c/clients/**/*") if each.is_file() and each.read_bytes() == b"lost"
@@ -100,6 +112,8 @@ class Scenario:
         if self.has("contents enable"):
             step("status with blocks", "status c --json")
         self.scrape("replica", replica)
+        if self.has("nfs --metrics"):
+            self.serve_nfs()
         step("down", "down c")
         step("status when down", "status c --json")
         step("check when down", "status c --check --timeout 1")
@@ -120,6 +134,33 @@ def run(place, offered=None):
     return scenario.facts
 
 
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return free.getsockname()[1]
+
+
+def patiently(attempt, port):
+    """A server may be starting still."""
+    for _ in range(600):
+        with suppress(ConnectionError):
+            return attempt(port)
+        time.sleep(0.1)
+    return attempt(port)
+
+
+def connect(port):
+    return socket.create_connection(("127.0.0.1", port))
+
+
+def page_at(port):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        connection.request("GET", "/metrics")
+        answer = connection.getresponse()
+        if answer.status != 200:
+            raise ConnectionError(f"no metrics at port {port}: {answer.reason}")
+        return answer.read().decode()
+
+
 def keys_of(value, path=""):
     """The path of everything in a JSON value, with its type.  Keys that are numbers name no field."""
     yield path or ".", TYPES.get(type(value), "null")
@@ -135,6 +176,8 @@ def metrics_of(page):
     for family in text_string_to_metric_families(page):
         for sample in family.samples:
             yield f"{sample.name}{{{','.join(sorted(sample.labels))}}}", family.type
+            if "kind" in sample.labels:
+                yield f"{sample.name}{{kind={sample.labels['kind']}}}", family.type
 
 
 def breaks(old, new):

@@ -69,6 +69,8 @@ def describe(name, thing):
         return dict(_class_lines(name, thing))
     if inspect.isroutine(thing):
         return {name: kind_of(thing) + parameters_of(thing)}
+    if isinstance(thing, int | str | bytes) and not name.endswith("__version__"):
+        return {name: f"= {written(thing)}"}
     return {name: "module" if inspect.ismodule(thing) else "value", **dict(_member_lines(name, type(thing)))}
 
 

@@ -5,7 +5,7 @@ from typing import Annotated
 import pytest
 import typer
 
-from tests.promise import commands, names, scenario, signatures
+from tests.promise import commands, keys, names, scenario, signatures
 from tests.promise.records import read
 
 HEAD = "from dataclasses import dataclass\nfrom enum import Enum\nfrom typing import NamedTuple\n"
@@ -139,3 +139,20 @@ def test_another_label_and_another_type_of_metric_are_reported() -> None:
 
     old, new = '# TYPE a gauge\na 1\n# TYPE b gauge\nb{server="0"} 1\n', 'a 1\n# TYPE b gauge\nb{replica="0"} 1\n'
     assert list(scenario.breaks(facts(old), facts(new))) == ["a{}: was ['gauge'], is ['unknown']", "b{server}: gone"]
+
+
+@pytest.mark.parametrize(
+    ("file", "source", "said"),
+    [
+        ("elsewhere.py", "told = {'b': 1, 'new': 2}\ntold['a'] = 0", []),
+        ("cli/old.py", "def f(): return {'a': 0, 'renamed': 1}", ["qunfs/cli/old.py:1:16: without ['b']"]),
+    ],
+)
+def test_keys_may_move_but_not_go(tmp_path, file: str, source: str, said: list[str]) -> None:
+    old = tmp_path / "qunfs/cli/old.py"
+    old.parent.mkdir(parents=True)
+    old.write_text("def f(): return {'a': 0, 'b': 1}")
+    recorded = keys.described(tmp_path)
+    old.unlink()
+    (tmp_path / "qunfs" / file).write_text(source)
+    assert list(keys.breaks(recorded, tmp_path)) == said

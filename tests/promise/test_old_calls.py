@@ -141,3 +141,11 @@ def test_a_reactor_counts_the_connections_of_a_peer(tmp_path: Path) -> None:
         assert server.reactor.connections_of(client.peer) == 0
         bench.connect(client, server)
         assert server.reactor.connections_of(client.peer) == 1
+
+
+def test_fields_whose_order_differs_between_releases_are_refused_by_position() -> None:
+    for name, alike in (("files:OpenFile", 11), ("directories:OpenDirectory", 8)):
+        made = resolve_name(f"fuse_client.{name}")
+        assert made(*range(alike)).object == 0
+        with pytest.raises(TypeError, match="positional"):
+            made(*range(alike + 1))

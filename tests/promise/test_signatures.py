@@ -5,9 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.promise import commands, exceptions, names, signatures
+from tests.promise import commands, exceptions, keys, names, signatures
 from tests.promise.records import RELEASES, read
 
+TREE = Path(__file__).parents[2]
 each_release = pytest.mark.parametrize("release", RELEASES)
 
 
@@ -18,9 +19,14 @@ def test_both_releases_are_recorded() -> None:
 @each_release
 def test_every_command_line_means_the_same(release: str) -> None:
     recorded = read(release, "commands")
-    scripts = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]["scripts"]
+    scripts = tomllib.loads((TREE / "pyproject.toml").read_text())["project"]["scripts"]
     today = commands.described(scripts, commands.modules_in(recorded))
     assert sorted(commands.breaks(recorded, today)) == exceptions.of(release, exceptions.COMMANDS)
+
+
+@each_release
+def test_every_key_is_still_written(release: str) -> None:
+    assert sorted(keys.breaks(read(release, "keys"), TREE)) == exceptions.of(release, exceptions.KEYS)
 
 
 @pytest.mark.pure
