@@ -4,10 +4,13 @@ With QUNFS_TEST_COMPILED=1 they run the compiled code themselves, less those tha
 """
 
 import os
+from collections.abc import Generator
 from typing import Any, Final
 
 import pytest
 from hypothesis import HealthCheck, settings
+
+from tests.tiers import FULL, LONG, QUICK, Tier, tier_of
 
 COMPILED = bool(os.environ.get("QUNFS_TEST_COMPILED"))
 
@@ -56,7 +59,13 @@ LONGEST: Final = (
 """What takes longest, in this order; a folder stands for its files.  The rest is short and fills gaps at the end."""
 
 
+COLLECTED: Final = pytest.StashKey[list[str]]()
+"""The node ids of all tiers."""
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--full", dest="tier", action="store_const", const=int(FULL), help="run what CI runs")
+    parser.addoption("--long", dest="tier", action="store_const", const=int(LONG), help="run every test")
     parser.addoption("--rewrite-golden", action="store_true", help="write the golden transcripts anew")
 
 
@@ -102,15 +111,28 @@ def _turn(item: pytest.Item) -> int:
     return next((turn for turn, start in enumerate(LONGEST) if group.startswith(start)), len(LONGEST))
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """What takes longest comes first, so that no process is left alone with it at the end."""
+def chosen_tier(config: pytest.Config) -> Tier:
+    """Tests that are asked for by name run whatever their tier, unless one is given."""
+    if config.option.tier is not None:
+        return Tier(config.option.tier)
+    named = config.args_source == pytest.Config.ArgsSource.ARGS or config.option.keyword or config.option.markexpr
+    return LONG if named or config.getoption("lf", False) else QUICK
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
+    """Leaves out what is not to run, and puts what takes longest first, so that no process is left alone with it."""
+    config.stash[COLLECTED] = [item.nodeid for item in items]
+    yield
+    tier = chosen_tier(config)
+
+    def runs(item: pytest.Item) -> bool:
+        return tier_of(item.nodeid) <= tier and not (COMPILED and item.get_closest_marker("pure"))
+
+    config.hook.pytest_deselected(items=[item for item in items if not runs(item)])
+    items[:] = filter(runs, items)
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=_turn)
-    if COMPILED:
-        pure = [item for item in items if item.get_closest_marker("pure") is not None]
-        config.hook.pytest_deselected(items=pure)
-        items[:] = [item for item in items if item not in pure]
 
 
 @pytest.fixture(scope="session")
@@ -120,3 +142,9 @@ def shared_cluster() -> Any:
 
     with sharing() as shared:
         yield shared
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    if (tier := chosen_tier(config)) < LONG:
+        further = " and ".join(f"--{other.name.lower()}" for other in Tier if other > tier)
+        terminalreporter.write_line(f"This was the {tier.name.lower()} tier; there are more tests with {further}.")

@@ -7,6 +7,7 @@ import contextlib
 import gc
 import io
 import multiprocessing
+import os
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -147,6 +148,7 @@ class _FirstFailure:
 
 
 def _run_tests(mutant: Mutant) -> Found | None:
+    os.environ.pop("PYTEST_ADDOPTS", None)  # meant for the run around this one, and maybe for plugins that are off here
     seen = _FirstFailure()
     arguments = ["-x", "-q", "--assert=plain", "--tb=line", "-p", "tests.mutants.plugin", "--mutant", mutant.name]
     for plugin in NEEDLESS:

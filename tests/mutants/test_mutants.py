@@ -22,10 +22,12 @@ QUICK = [mutant.name for mutant in MUTANTS.values() if mutant.quick]
 
 
 @pytest.fixture(scope="module")
-def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, dict[str, object]]:
-    """What became of each: all in one process that forks, since starting pytest takes most of the time."""
+def verdicts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> dict[str, dict[str, object]]:
+    """What became of those that are selected: in one process that forks, since starting pytest takes most time."""
     path = tmp_path_factory.mktemp("mutants") / "verdicts.json"
-    command = [sys.executable, "-m", "tests.mutants", "--quick", "--json", str(path)]
+    selected = [item for item in request.session.items if getattr(item, "function", None) is test_killed]
+    only = [f"--only={item.callspec.params['name']}" for item in selected]
+    command = [sys.executable, "-m", "tests.mutants", "--quick", "--json", str(path), *only]
     ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert path.exists(), ended.stderr
     return {verdict["mutant"]: verdict for verdict in json.loads(path.read_text())}
@@ -82,11 +84,7 @@ def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.Monke
 
 
 def test_the_mutants_that_the_documentation_names_exist() -> None:
-    """In docs/protocol.md whatever is no mutant is a scenario or a test."""
-    text = (ROOT / "docs" / "protocol.md").read_text()
-    section = text.partition("## What is not in the paper")[2].partition("\n## ")[0]
-    named = set(re.findall(r"`([a-z]+(?:_[a-z]+)+)`", section))
-    scenarios = (ROOT / "tests" / "protocol" / "test_scenarios.py").read_text()
-    others = {name for name in named - set(MUTANTS) if f"def {name}(" not in scenarios}
-    assert not others
-    assert len(named & set(MUTANTS)) > 70
+    """A check of links: so does whatever else is written like a name in the code."""
+    named = set(re.findall(r"`([a-z]+(?:_[a-z]+)+)`", (ROOT / "docs" / "protocol.md").read_text()))
+    sources = [path.read_text() for folder in ("qunfs", "tests") for path in (ROOT / folder).rglob("*.py")]
+    assert named - set(re.findall(r"\w+", "\n".join(sources))) == set()

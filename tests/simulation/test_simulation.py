@@ -66,6 +66,14 @@ def _sound(workers: Workers, plans: list[Plan]) -> Tally:
     return tally
 
 
+@pytest.mark.parametrize("mode", MODES)
+def test_a_few_seeds(workers: Workers, mode: str) -> None:
+    """Of each kind, for the quick tier: too few to walk all the rare paths."""
+    plans = [Plan(seed, 1, None, mode) for seed in range(2000, 2020)]
+    plans += [Plan(seed, b, t, mode) for b, t in ((2, None), (1, 2)) for seed in range(2000, 2003)]
+    _sound(workers, [*plans, *(Plan(seed, 1, None, mode, workload="files") for seed in range(2000, 2002))])
+
+
 @pytest.mark.parametrize(("b", "t", "seeds"), SAFETY)
 def test_safety(workers: Workers, b: int, t: int | None, seeds: range) -> None:
     """Arbitrary faults; and clients find out who lies."""
