@@ -8,7 +8,7 @@ from qunfs.bench import attacks
 from qunfs.bench.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.replica.state_machine import Origin
-from tests.bench.in_memory import READER, TARGET, WALL_NS, WRITER, InMemory
+from tests.bench.in_memory import READER, TARGET, WRITER, InMemory
 
 
 def begun(kind: str, client: int = WRITER) -> tuple[InMemory, Attack]:
@@ -97,7 +97,7 @@ def test_tiny_frames_are_tiny_and_unknown_ids_many() -> None:
 def test_requests_are_parked_while_replicas_ask_each_other() -> None:
     world, attack = begun("parked-requests")
     server, payload = attack.round()[0]
-    sends = world.replicas[server].step(Origin(False, WRITER, 1), payload, world.now, WALL_NS)
+    sends = world.step(server, Origin(False, WRITER, 1), payload)
     assert sends
     assert all(send.origin is None for send in sends)  # questions to others, and no reply yet
     assert world.replicas[server].busy()

@@ -30,7 +30,7 @@ class Meeting:
         """Somebody else moves the counter on."""
         assert self.world.increment() is not None
         for server, payload in self.hand.read():
-            for at, reply in self.world.deliver(server, WRITER, payload):
+            for at, reply in self.world.ask(server, WRITER, payload):
                 self.hand.receive(at, reply)
 
     def read(self) -> Shown:
@@ -52,7 +52,7 @@ class Meeting:
 
     def _told(self, messages: list[tuple[int, bytes]]) -> Reply | None:
         payload = dict(messages)[LIAR]
-        replies = self.world.deliver(LIAR, WRITER, payload)
+        replies = self.world.ask(LIAR, WRITER, payload)
         return parse_reply_untrusted(replies[0][1], ((TARGET,),), 6)[1] if replies else None
 
     def doubters(self, shown: Shown) -> list[int]:
