@@ -22,6 +22,7 @@ from qunfs.bench.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
 from tests.support.clusters import running
+from tests.support.programs import needs_fuse
 
 FILES, TRANSACTIONS = 40, 100
 PATIENCE_S = 200.0
@@ -73,6 +74,7 @@ def test_every_kind_says_what_it_leaves() -> None:
     assert LEAVES.keys() == malevolent.KINDS.keys()
 
 
+@needs_fuse
 @pytest.mark.parametrize("kind", LEAVES)
 def test_postmark_counts_right_and_the_liar_is_named(
     six: Cluster, kind: str, expected: Counts, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -6,6 +6,7 @@ import pytest
 from qunfs import mounts
 from qunfs.bench import mounted
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
 
 
 @pytest.fixture
@@ -16,6 +17,7 @@ def places(tmp_path: Path) -> tuple[Path, Path]:
     return source, mountpoint
 
 
+@needs_fuse
 def test_what_is_done_there_is_done_to_the_directory(places: tuple[Path, Path]) -> None:
     source, mountpoint = places
     with mounted.passed_through(source, mountpoint, 0.0):

@@ -6,13 +6,14 @@ import subprocess
 from pathlib import Path
 
 from qunfs import cluster, processes
-from tests.support.programs import done
+from tests.support.programs import done, skip_without_fuse
 
 
 class OneReplica:
     """One replica that can be stopped, and a mount."""
 
     def __init__(self, base: Path) -> None:
+        skip_without_fuse()
         self.m = base / "m"
         self.m.mkdir()
         self.directory = base / "c"
@@ -36,8 +37,10 @@ class OneReplica:
     def close(self) -> None:
         if self._pid:
             self.answer()
-        done("umount", self.m, "-z")
-        done("down", self.directory)
+        try:
+            done("umount", self.m, "-z")
+        finally:
+            done("down", self.directory)
 
 
 def waits(program: subprocess.Popen) -> bool:

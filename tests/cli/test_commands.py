@@ -15,6 +15,7 @@ from qunfs.cli.program import program
 from qunfs.cli.status import replica_rows, what_is_missing
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
 
 BENCHMARKS = ("counter", "nfs", "postmark", "contention", "scale", "sync", "compare", "report")
 COMMANDS = [
@@ -133,6 +134,7 @@ def test_down_with_nothing_running_is_done(run_main: Callable[..., tuple[int, st
     assert run_main("down", made.directory) == (0, "", "0 replicas stopped\n")
 
 
+@needs_fuse
 def test_mount_says_what_is_wrong_before_it_starts_anything(
     run_main: Callable[..., tuple[int, str, str]], made: Cluster, tmp_path: Path
 ) -> None:

@@ -14,7 +14,7 @@ from qunfs import mounts, processes
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import running
-from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, qunfs
+from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse, qunfs
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +25,7 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("closed", ["<&- >&-", "<&- >&- 2>&-"])
+@needs_fuse
 def test_mounted_by_somebody_who_closed_the_standard_streams(small: Cluster, tmp_path: Path, closed: str) -> None:
     def closing(*words: str | Path) -> int:
         script = f'"$@" {closed}'
@@ -38,6 +39,7 @@ def test_mounted_by_somebody_who_closed_the_standard_streams(small: Cluster, tmp
 
 
 @pytest.mark.parametrize("gap_s", [0.0002, 0.001, 0.1])
+@needs_fuse
 def test_a_second_signal_changes_nothing(small: Cluster, tmp_path: Path, gap_s: float) -> None:
     command = [*QUNFS, "mount", "-f", str(small.directory), str(tmp_path)]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as mount:
@@ -59,6 +61,7 @@ def test_a_second_signal_changes_nothing(small: Cluster, tmp_path: Path, gap_s: 
     done("umount", tmp_path)
 
 
+@needs_fuse
 def test_a_hangup_that_nohup_has_silenced_ends_nothing(small: Cluster, tmp_path: Path) -> None:
     command = ["nohup", *QUNFS, "mount", "-f", str(small.directory), str(tmp_path)]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as mount:
@@ -91,6 +94,7 @@ def test_a_detached_mount_that_ends_takes_no_later_one_with_it(small: Cluster, t
     done("umount", tmp_path)
 
 
+@needs_fuse
 def test_mounted_from_a_directory_that_was_removed(small: Cluster, tmp_path: Path) -> None:
     gone, m = tmp_path / "gone", tmp_path / "m"
     m.mkdir()
@@ -146,7 +150,7 @@ def test_a_relative_path_from_a_directory_that_was_removed(tmp_path: Path, monke
         ("fsck", "CLUSTER", "--contents", "x"),
         ("mount", "c", "m"),
         ("mount", "CLUSTER", "m"),
-        ("mount", "CLUSTER", "MOUNTPOINT", "--contents", "x"),
+        pytest.param(("mount", "CLUSTER", "MOUNTPOINT", "--contents", "x"), marks=needs_fuse),
         ("umount", "m"),
     ],
     ids=" ".join,
@@ -165,6 +169,7 @@ def test_commands_with_relative_paths_in_a_directory_that_was_removed(
     assert "the current directory was removed; go elsewhere or give absolute paths" in line
 
 
+@needs_fuse
 def test_a_signal_while_it_waits_for_a_quorum_is_no_success(small: Cluster, tmp_path: Path) -> None:
     processes.stop(small, [0])
     try:

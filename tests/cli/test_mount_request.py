@@ -10,6 +10,7 @@ from qunfs.cli import client_process, mount_process
 from qunfs.cli.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
 
 
 def test_options_come_in_one_word_or_in_several() -> None:
@@ -47,6 +48,7 @@ def test_the_serving_process_does_not_depend_on_the_current_directory(made: Clus
 
 
 @pytest.mark.parametrize("options", [{}, {"attr_timeout": "0", "allow_other": None}])
+@needs_fuse
 def test_the_serving_process_understands_what_it_is_asked_for(
     made: Cluster, tmp_path: Path, options: dict[str, str | None]
 ) -> None:

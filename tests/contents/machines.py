@@ -10,7 +10,7 @@ from pathlib import Path
 from qunfs import mounts, processes
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
-from tests.support.programs import QUNFS, stopped
+from tests.support.programs import QUNFS, skip_without_fuse, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))
 PATIENCE_S = 1800 if FULL else 120
@@ -45,6 +45,7 @@ class Machines:
         return self.cluster.clients[client].name
 
     def mount(self, client, options="") -> Path:
+        skip_without_fuse()
         path = self.system.directory / f"m{client}"
         path.mkdir(exist_ok=True)
         more = ["-o", options] if options else []

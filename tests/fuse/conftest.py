@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.fuse.namespace import Namespace
+from tests.support.programs import skip_without_fuse
 
 REPOSITORY = Path(__file__).parents[2]
 
@@ -57,6 +58,7 @@ class Mounter:
     def __call__(
         self, namespace: Namespace | None, name: str = "m", *options: str, contents: str | None = None
     ) -> Mount:
+        skip_without_fuse()
         path = self.base / name
         if not is_mounted(path):
             path.mkdir(exist_ok=True)

@@ -14,7 +14,7 @@ from qunfs import cluster, mounts, processes
 from qunfs.fuse_client.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
 from tests.support.clusters import running
-from tests.support.programs import eventually, said, stopped
+from tests.support.programs import eventually, said, skip_without_fuse, stopped
 
 PATIENCE_S = 120.0
 HANG_S = 900.0
@@ -138,6 +138,7 @@ class Site:
 @contextlib.contextmanager
 def running_site(clients: int) -> Iterator[Site]:
     """Six replicas.  System calls that hang end with the mounts, and their test fails."""
+    skip_without_fuse()
     with contextlib.ExitStack() as endings:
         base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
         base.chmod(0o755)

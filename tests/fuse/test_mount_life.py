@@ -18,6 +18,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import is_mounted, refused
 from tests.fuse.namespace import new_core
+from tests.support.programs import needs_fuse
 
 
 def test_unmounted_from_outside(mounter, namespace):
@@ -180,6 +181,7 @@ def test_no_such_mount_point(mounter, namespace, tmp_path):
     assert "a mount point is an existing directory" in done.stderr
 
 
+@needs_fuse
 async def test_twice_in_one_process(tmp_path):
     async def use_and_cancel(scope):
         await ready.wait()
@@ -199,6 +201,7 @@ async def test_twice_in_one_process(tmp_path):
         assert not _device_descriptors()
 
 
+@needs_fuse
 async def test_serves_until_unmounted(tmp_path):
     (tmp_path / "m").mkdir()
     service = MetadataService(new_core(), 6, random.getrandbits)

@@ -5,10 +5,12 @@ import pytest
 from qunfs.bench.system import temporary_directory
 from tests.promise import exceptions, scenario
 from tests.promise.records import RELEASES, read
+from tests.support.programs import skip_without_fuse
 
 
 @pytest.fixture(scope="module")
 def today():
+    skip_without_fuse()
     with temporary_directory() as place:
         return scenario.run(place)
 

@@ -15,9 +15,24 @@ import pytest
 QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 PATIENCE_S = 240.0
 
-needs_fuse = pytest.mark.skipif(
-    not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="needs FUSE: no access to /dev/fuse"
-)
+
+def _why_no_fuse() -> str:
+    """Opens it, for a container may forbid that whatever its mode says.  Not by the code under test."""
+    try:
+        os.close(os.open("/dev/fuse", os.O_RDWR))
+    except OSError as error:
+        return f"needs /dev/fuse: {error.strerror}"
+    return ""
+
+
+_NO_FUSE = _why_no_fuse()
+needs_fuse = pytest.mark.skipif(bool(_NO_FUSE), reason=_NO_FUSE)
+
+
+def skip_without_fuse() -> None:
+    """What ``needs_fuse`` is to tests, for fixtures and helpers."""
+    if _NO_FUSE:
+        pytest.skip(_NO_FUSE)
 
 
 def needs(*programs: str) -> pytest.MarkDecorator:
@@ -26,7 +41,9 @@ def needs(*programs: str) -> pytest.MarkDecorator:
 
 
 def qunfs(*words: object, **options: Any) -> subprocess.CompletedProcess[str]:
-    """Run a command, however it ends.  ``options`` are those of subprocess.run."""
+    """Run a command, however it ends; a mount only where there is FUSE.  ``options`` are those of subprocess.run."""
+    if words[:1] == ("mount",):
+        skip_without_fuse()
     usual = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True, "timeout": PATIENCE_S}
     return subprocess.run([*QUNFS, *map(str, words)], check=False, **(usual | options))
 

@@ -17,6 +17,7 @@ from qunfs import mounts
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.system import processes_of
 from qunfs.bench.work.steps import NAMES
+from tests.support.programs import needs_fuse
 
 PATIENCE_S = 300.0
 """When a test gives up; nothing here is expected to take a tenth of it."""
@@ -133,6 +134,7 @@ def test_postmark_straight_at_the_service(place: Path) -> None:
     assert made["created"] == made["deleted"]
 
 
+@needs_fuse
 def test_postmark_through_fuse_with_its_floor(place: Path) -> None:
     made = result(
         "postmark", "--floor", "--files", "10", "--transactions", "30", "--timeout", "5", "--attempts", "1",
@@ -151,6 +153,7 @@ def test_postmark_through_fuse_with_its_floor(place: Path) -> None:
     assert ours["server_cpu_us_per_request"]["max"] > 0
 
 
+@needs_fuse
 def test_opens_ask_no_more_with_nocto(place: Path) -> None:
     """Without delegations, which save the same queries, and with one server, which has no peers to ask."""
     made = result(
@@ -225,6 +228,7 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
     assert (first["repairs_per_op"], again["repairs_per_op"]) == (1, 0)
 
 
+@needs_fuse
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import comparing
     from qunfs.bench.measuring.runs import Timing
@@ -277,7 +281,12 @@ def test_values_out_of_range_are_wrong_usage(words: tuple[str, str]) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize(
-    "words", [("counter", "--clients", "3", "--seconds", "60"), ("postmark", "--floor"), ("nfs", "--count", "9999")]
+    "words",
+    [
+        ("counter", "--clients", "3", "--seconds", "60"),
+        pytest.param(("postmark", "--floor"), marks=needs_fuse),
+        ("nfs", "--count", "9999"),
+    ],
 )
 def test_an_interrupted_benchmark_leaves_nothing(place: Path, words: tuple[str, ...], number: signal.Signals) -> None:
     command = [sys.executable, "-m", "qunfs.cli.main", "bench", *words, "--faults", "0", "--in", str(place)]
@@ -314,6 +323,7 @@ def test_registers_are_measured_beside_objects(place: Path, tmp_path: Path) -> N
     assert (tmp_path / "registers.png").exists()
 
 
+@needs_fuse
 def test_everyday_work_is_compared_step_by_step(place: Path) -> None:
     made = result("work", "--faults", "0", "--entries", "10", "--attempts", "1", "--in", place)
     ours, passthrough, _ = made["results"]
@@ -323,6 +333,7 @@ def test_everyday_work_is_compared_step_by_step(place: Path) -> None:
     assert ours["share_of_passthrough"] == pytest.approx(geometric_mean(shares[:-1]), rel=0.01)
 
 
+@needs_fuse
 def test_creates_by_many_are_compared_with_those_by_one(place: Path) -> None:
     records = result("creates", "--faults", "0", "--clients", "1,2", *QUICK, "--in", place)["results"]
     assert [(one["variant"], one["processes"]) for one in records] == [("fuse", 1), ("fuse", 2), *[("direct", 1)] * 2]

@@ -14,6 +14,7 @@ from qunfs.bench.contents import files, plain
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.system import processes_of
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
 
 TINY = ("-b", "0", "--files=5", "--transactions=10", "--file-mib=2", "--stream-mib=10", "--repeat=1")
 
@@ -25,6 +26,7 @@ def bench(place: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     return ended
 
 
+@needs_fuse
 def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
     other, result = tmp_path / "other", tmp_path / "result.json"
     other.write_text(f'#!/bin/sh\ntouch "$0.ran"\nexec "{sys.executable}" -m qunfs.cli.main "$@"\n')

@@ -17,6 +17,7 @@ from qunfs.bench.system import processes_of
 from qunfs.cli import main as program
 from qunfs.processes import arguments_of
 from tests.nfsd import guest_image
+from tests.support.programs import needs_fuse
 
 PATIENCE_S = 300.0
 TINY = ("bench", "nfs-server", "-b", "0", "--files", "16", "--seconds", "0.2", "--warm-up", "0", "--attempts", "1")
@@ -42,6 +43,7 @@ def ganesha(monkeypatch: pytest.MonkeyPatch) -> None:
         pytest.skip(f"nfs-ganesha cannot run: {remedy}")
 
 
+@needs_fuse
 def test_three_are_compared_in_one_run(ganesha: None, place: Path) -> None:
     command = [*COMMAND, "--clients", "2", "--in", place, "--json", "-"]
     ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S)
@@ -56,6 +58,7 @@ def test_three_are_compared_in_one_run(ganesha: None, place: Path) -> None:
             assert ours[f"share_of_{other['variant']}"] == share
 
 
+@needs_fuse
 def test_without_ganesha_its_column_is_left_out(
     place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -75,6 +78,7 @@ def test_without_ganesha_its_column_is_left_out(
         assert not one["operations"] or 0 < one["updates_per_round_trip"] <= 1
 
 
+@needs_fuse
 def test_ganesha_runs_apart_and_ends_with_an_interruption(ganesha: None, place: Path) -> None:
     command = [*COMMAND, "--clients", "1", "--repeat", "100", "--in", place]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as child:
