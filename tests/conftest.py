@@ -116,7 +116,7 @@ def chosen_tier(config: pytest.Config) -> Tier:
     if config.option.tier is not None:
         return Tier(config.option.tier)
     named = config.args_source == pytest.Config.ArgsSource.ARGS or config.option.keyword or config.option.markexpr
-    return LONG if named or config.getoption("lf", False) else QUICK
+    return LONG if named else QUICK
 
 
 @pytest.hookimpl(wrapper=True)

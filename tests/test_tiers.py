@@ -15,8 +15,9 @@ ROOT = Path(__file__).parents[1]
 
 @pytest.fixture
 def collected(pytestconfig):
-    if pytestconfig.args_source != pytest.Config.ArgsSource.TESTPATHS or pytestconfig.getoption("lf", False):
-        pytest.skip("needs to see all tests, and only some were named")
+    narrowed = any(pytestconfig.getoption(option, None) for option in ("lf", "ignore", "ignore_glob"))
+    if narrowed or pytestconfig.args_source != pytest.Config.ArgsSource.TESTPATHS:
+        pytest.skip("needs to see all tests, and only some were collected")
     return pytestconfig.stash[COLLECTED]
 
 
