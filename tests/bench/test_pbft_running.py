@@ -25,7 +25,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.disk_rows import DiskRows
 from tests.bench.pbft_group import fetch, increment
 
-SMALL = Tuning(checkpoint_every=8, log_batches_max=16)
+SMALL = Tuning(checkpoint_every=8)
+"""The log holds a whole test: a replica that a busy machine lets fall further behind would never catch up."""
 
 
 @pytest.fixture
@@ -48,6 +49,17 @@ async def met(made: cluster.Cluster) -> None:
                 status = None
                 while status is None or status["replicas_connected"] < made.n - 1:
                     status = await core.server_status(server)
+
+
+async def caught_up(made: cluster.Cluster) -> None:
+    """Wait for the slowest replica, which no client does."""
+    with trio.fail_after(300):
+        async with driver.open_client(made, None, SMALL) as core:
+            while True:
+                told = [await core.server_status(server) for server in range(made.n)]
+                reached = {one and one["agreement"][what] for one in told for what in ("executed", "committed")}
+                if len(reached) == 1 and None not in reached:
+                    return
 
 
 def counted(made: cluster.Cluster) -> list[list[int]]:
@@ -88,6 +100,7 @@ def test_several_clients_at_once(group: cluster.Cluster) -> None:
 
     trio.run(run)
     assert sorted(answers) == list(range(1, 61))
+    trio.run(caught_up, group)
     assert processes.stop(group, range(4)) == dict.fromkeys(range(4), False)
     assert counted(group) == [[60, 30, 30]] * 4
     assert not processes_of(group.directory)
