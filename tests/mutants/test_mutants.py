@@ -84,7 +84,7 @@ def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.Monke
 
 
 def test_the_mutants_that_the_documentation_names_exist() -> None:
-    """A check of links: so does whatever else is written like a name in the code."""
-    named = set(re.findall(r"`([a-z]+(?:_[a-z]+)+)`", (ROOT / "docs" / "protocol.md").read_text()))
+    """A check of links: so does whatever else is written like a name in the code, and not like one in the paper."""
+    named = set(re.findall(r"`(?![cs]_)([a-z]+(?:_[a-z]+)+)`", (ROOT / "docs" / "protocol.md").read_text()))
     sources = [path.read_text() for folder in ("qunfs", "tests") for path in (ROOT / folder).rglob("*.py")]
     assert named - set(re.findall(r"\w+", "\n".join(sources))) == set()

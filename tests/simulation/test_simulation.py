@@ -1,4 +1,4 @@
-"""A bounded number of seeds on every test run.
+"""A bounded number of seeds.
 
 What seeds have found is kept as deterministic tests of the parts at fault: a seed is another run once the simulator
 changes.
