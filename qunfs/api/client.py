@@ -22,7 +22,7 @@ from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
-from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.operation import Call, Code, Operation, Registry
 from qunfs.protocol.model.packing import pack
 
 P = ParamSpec("P")
@@ -50,8 +50,9 @@ class _Waiting:
 class Client:
     """Made by :func:`connect`.  Any number of tasks may use it at once."""
 
-    def __init__(self, core: QuClient, name: str | None) -> None:
+    def __init__(self, core: QuClient, name: str | None, registry: Registry) -> None:
         self._core = core
+        self._registry = registry
         self._credentials = credentials_of(core.cluster.client(name))
         self._waiting: set[_Waiting] = set()
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
@@ -67,8 +68,8 @@ class Client:
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
         encoded(name, "the name of an object")
         arguments = packed([list(args), kwargs], "the list of arguments")
-        if REGISTRY.find(method.trial, method.of._version) is None:
-            register(REGISTRY, method)
+        if self._registry.find(method.trial, method.of._version) is None:
+            register(self._registry, method)
         if method.is_update:  # else each of this client's updates would outdate the trials of all its others
             async with self._locks.setdefault(id_of(method.of.name, name), trio.Lock()):
                 outcome = await self._outcome(method, name, arguments)
@@ -176,8 +177,10 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
         raise LocalError("a client needs trio: use trio.run, in a thread of its own if asyncio runs here") from None
     cluster = as_cluster(cluster)
     raised: BaseException | None = None
-    async with open_client(taken.checked(cluster), client, REGISTRY) as core, trio.open_nursery() as nursery:
-        made = Client(core, client)
+    registry = Registry()  # its own: the methods that it is given are not for the rest of the process
+    registry._methods.update(REGISTRY._methods)
+    async with open_client(taken.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
+        made = Client(core, client, registry)
         nursery.start_soon(made._watch)
         try:
             yield made

@@ -15,6 +15,7 @@ import trio
 import qunfs
 from qunfs import processes
 from qunfs.fsck.lagging import settle
+from qunfs.objects import REGISTRY
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.installed import register_all
 from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome
@@ -74,6 +75,7 @@ async def test_contending_updates_take_effect_once_each_and_in_the_order_of_thei
     async with qunfs.connect(cluster) as client:
         assert await client.call(contents, "contended") == {"items": [places[place] for place in range(1, 41)]}
     assert len(set(places.values())) == 40
+    assert REGISTRY.find(append.trial, shelf._version) is None, "a client keeps its types to itself"
 
 
 async def test_an_update_takes_effect_once_however_many_connect_under_its_name_before_its_retry(cluster, monkeypatch):
