@@ -4,11 +4,8 @@ Each test tells what would go wrong without the rule.  No more servers are fault
 one may be faulty, quorums of three, where nothing else is said.
 """
 
-from collections.abc import Sequence
-
 import pytest
 
-from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.history import (
     Kind,
 )
@@ -18,6 +15,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.store.interface import MemoryRows
+from tests.adversaries.disk_steps import appends, starts_with
 from tests.adversaries.forgetting import Forgetting, heard_by_one, without
 from tests.protocol.scripted import A
 from tests.simulation.objects import LEDGER, pack
@@ -119,32 +117,6 @@ def test_a_server_goes_on_in_a_life_that_it_has_left_with_the_starts_of_that() -
     assert stage.is_whole(6)
 
 
-def _appends(stage: Forgetting, servers: Sequence[int], *, fresh: bool = False) -> Client:
-    """A correct client that reaches only some servers, and has begun to append "new" to A, or to make it with that."""
-    client = stage.client()
-    for server in servers:
-        client.connected(server, stage.now)
-    stage.greet(client, servers)
-    stage.oracles.touched[b"new"] = (A,)
-    made = frozenset((A,)) if fresh else frozenset()
-    call = Call("ledger.append", ((A, LEDGER),), pack((b"new", None)), CREDENTIALS, A, fresh=made)
-    client.submit_update(call, stage.now)
-    return client
-
-
-def _starts_with(stage: Forgetting, server: int, rows: MemoryRows) -> None:
-    """A server starts with another disk, on which there is less than it had accepted; it may find that out."""
-    stage.oracles.lost(server)
-    stage.oracles.void(server)
-    stage.put_back(server, rows)
-    stage.oracles.histories[server] = {obj: stage.stores[server].history(obj) for obj in stage.oracles.objects}
-    try:
-        stage.go(3.0)
-    except Outdated:
-        stage.lose(server)
-        stage.go(3.0)
-
-
 def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it() -> None:
     """The disk of server 3 is not mounted when it starts, three times: it begins a life in the empty directory below,
     and only 0 hears of it.  Then it has its disk again.  Before it has heard from enough what they know of it, it hears
@@ -176,13 +148,13 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     stage.go(0.1, lambda sender, receiver, payload: payload if payload == late[0] else slow(sender, receiver, payload))
     stage.go(3.0)
     assert stage.is_whole(3)
-    client = _appends(stage, [0, 1, 3], fresh=True)
+    client = appends(stage, [0, 1, 3], fresh=True)
     stage.serve(client, [3])
     for _ in range(3):
         stage.mark_time(3)
         stage.go(10.0)
     client.disconnected(3, stage.now)
-    _starts_with(stage, 3, below)
+    starts_with(stage, 3, below)
     stage.greet(client, [0, 1])
     client.tick(stage.now)
     stage.serve(client, [0, 1])

@@ -4,12 +4,10 @@ Each test tells what would go wrong without the rule.  No more servers are fault
 one may be faulty, quorums of three, where nothing else is said.
 """
 
-from collections.abc import Sequence
 from copy import deepcopy
 
 import pytest
 
-from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.history import (
     Kind,
 )
@@ -17,15 +15,12 @@ from qunfs.protocol.model.messages import (
     BeginReply,
     Type,
 )
-from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.startup import Stage as Begun
-from qunfs.protocol.store.interface import MemoryRows
+from tests.adversaries.disk_steps import appends, learns_all_but_b, starts_with
 from tests.adversaries.forgetting import Forgetting, Mail, announces, without
 from tests.protocol.scripted import A, B
-from tests.simulation.objects import LEDGER, pack
-from tests.support.harness import CREDENTIALS
 
 METHOD, BARRIER = Kind.METHOD, Kind.BARRIER
 
@@ -73,24 +68,11 @@ def test_a_mark_that_nobody_has_heard_is_made_again() -> None:
         stage.go(2.0)
 
 
-def _learns_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
-    """Server 3 has lost its disk and learnt all but B, which somebody has put under a barrier."""
-    stage = Forgetting(objects, b=0, t=1)
-    for obj in objects:
-        stage.do(METHOD, [obj], range(3), range(4))
-    stage.do(METHOD, [B], range(3), [2])
-    stage.do(BARRIER, [B], range(3), range(3))
-    stage.lose(3)
-    stage.go(2.0)
-    assert [stage.knows(3, obj) for obj in objects] == [obj != B for obj in objects]
-    return stage
-
-
 def test_copies_of_a_disk_are_found_out_while_its_server_learns() -> None:
     """Server 3 has learnt A, and waits for somebody who uses B, which may take for ever.  Meanwhile it accepts updates
     of A and never tells the others of one more start: a copy of its disk from before passes for all that it knew.
     """
-    stage = _learns_all_but_b()
+    stage = learns_all_but_b()
     rows = deepcopy(stage.rows[3])
     stage.do(METHOD, [A], range(3), [0, 1, 3])
     for _ in range(5):
@@ -212,32 +194,6 @@ def test_a_server_learns_how_often_others_have_started_in_whatever_order_it_hear
     assert stage.replicas[0]._lives.all()[8] >= known[0]
 
 
-def _appends(stage: Forgetting, servers: Sequence[int], *, fresh: bool = False) -> Client:
-    """A correct client that reaches only some servers, and has begun to append "new" to A, or to make it with that."""
-    client = stage.client()
-    for server in servers:
-        client.connected(server, stage.now)
-    stage.greet(client, servers)
-    stage.oracles.touched[b"new"] = (A,)
-    made = frozenset((A,)) if fresh else frozenset()
-    call = Call("ledger.append", ((A, LEDGER),), pack((b"new", None)), CREDENTIALS, A, fresh=made)
-    client.submit_update(call, stage.now)
-    return client
-
-
-def _starts_with(stage: Forgetting, server: int, rows: MemoryRows) -> None:
-    """A server starts with another disk, on which there is less than it had accepted; it may find that out."""
-    stage.oracles.lost(server)
-    stage.oracles.void(server)
-    stage.put_back(server, rows)
-    stage.oracles.histories[server] = {obj: stage.stores[server].history(obj) for obj in stage.oracles.objects}
-    try:
-        stage.go(3.0)
-    except Outdated:
-        stage.lose(server)
-        stage.go(3.0)
-
-
 def test_two_disks_that_have_counted_as_many_starts_are_not_alike() -> None:
     """Server 3 starts twice, and stops each time before anybody has heard of that.  It goes on with a copy of its disk
     from before, which lacks nothing, accepts an update, and has the others note that.  By then it has counted as many
@@ -254,13 +210,13 @@ def test_two_disks_that_have_counted_as_many_starts_are_not_alike() -> None:
     stage.put_back(3, rows)
     stage.go(2.0)
     assert stage.is_whole(3)
-    client = _appends(stage, [0, 1, 3])
+    client = appends(stage, [0, 1, 3])
     stage.serve(client, [0, 1, 3])
     assert client.completions
     for _ in range(3):
         stage.mark_time(3)
         stage.go(10.0)
-    _starts_with(stage, 3, first)
+    starts_with(stage, 3, first)
     assert stage.entries([0, 2, 3], A) == [(b"x1", b"new")]
 
 
@@ -272,7 +228,7 @@ def test_the_disk_of_another_server_is_not_taken_for_its_own() -> None:
     stage = Forgetting([A, B], b=0, t=1)
     for obj in (A, B):
         stage.do(METHOD, [obj], range(3), range(4))
-    client = _appends(stage, [0, 1, 3])
+    client = appends(stage, [0, 1, 3])
     stage.serve(client, [0, 1, 3])
     assert client.completions
     stage.do(METHOD, [B], range(3), range(3))
@@ -280,5 +236,5 @@ def test_the_disk_of_another_server_is_not_taken_for_its_own() -> None:
         for server in range(4):
             stage.mark_time(server)
         stage.go(10.0)
-    _starts_with(stage, 3, deepcopy(stage.rows[2]))
+    starts_with(stage, 3, deepcopy(stage.rows[2]))
     assert stage.entries([0, 2, 3], A) == [(b"x1", b"new")]

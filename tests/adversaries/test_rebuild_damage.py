@@ -13,6 +13,7 @@ from qunfs.protocol.model.messages import (
     Type,
 )
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
+from tests.adversaries.disk_steps import learns_all_but_b
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A, B
 
@@ -40,24 +41,11 @@ def test_who_does_without_an_object_says_nothing_of_it() -> None:
     assert established in stage.held(A)[6]
 
 
-def _learns_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
-    """Server 3 has lost its disk and learnt all but B, which somebody has put under a barrier."""
-    stage = Forgetting(objects, b=0, t=1)
-    for obj in objects:
-        stage.do(METHOD, [obj], range(3), range(4))
-    stage.do(METHOD, [B], range(3), [2])
-    stage.do(BARRIER, [B], range(3), range(3))
-    stage.lose(3)
-    stage.go(2.0)
-    assert [stage.knows(3, obj) for obj in objects] == [obj != B for obj in objects]
-    return stage
-
-
 def test_a_damaged_object_does_not_stop_a_server_that_learns() -> None:
     """One row of A is damaged on the new disk of server 3, which still has to learn y on {A, B}, established meanwhile.
     Looking at A for that, the server stops as a whole, and again after each start.
     """
-    stage = _learns_all_but_b()
+    stage = learns_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.stores[3]._damage(A)
     stage.stores[3].commit()

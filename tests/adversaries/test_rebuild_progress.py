@@ -35,6 +35,7 @@ from qunfs.protocol.replica.learning import WHOLE, Learning
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.adversaries.disk_steps import learns_all_but_b
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A, B, C
 from tests.support.records import history_of, timestamp
@@ -211,24 +212,11 @@ def test_a_server_does_not_write_again_and_again_what_it_cannot_learn(monkeypatc
     assert sum(written) <= 10 * len(objects)
 
 
-def _learns_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
-    """Server 3 has lost its disk and learnt all but B, which somebody has put under a barrier."""
-    stage = Forgetting(objects, b=0, t=1)
-    for obj in objects:
-        stage.do(METHOD, [obj], range(3), range(4))
-    stage.do(METHOD, [B], range(3), [2])
-    stage.do(BARRIER, [B], range(3), range(3))
-    stage.lose(3)
-    stage.go(2.0)
-    assert [stage.knows(3, obj) for obj in objects] == [obj != B for obj in objects]
-    return stage
-
-
 def test_what_a_client_has_fetched_counts_for_learning() -> None:
     """Server 3 has learnt A, and not B; a client's update of A has it fetch a version that it needs as well to learn y
     on {A, B}.  It is only told when versions come that it has asked for on its own, and waits for this one for ever.
     """
-    stage = _learns_all_but_b()
+    stage = learns_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A], range(3), range(3))
     update = stage.showing(METHOD, [stage.shown(A, range(3))])
@@ -256,7 +244,7 @@ def test_what_an_object_is_learnt_with_may_change() -> None:
     of {B, C} is half accepted now.  It goes on asking for A and B, which is in vain, though it would learn B and C
     together if it were started again.
     """
-    stage = _learns_all_but_b((A, B, C))
+    stage = learns_all_but_b((A, B, C))
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A, B], range(3), [0, 1])
     barrier = stage.showing(BARRIER, [stage.shown(A, [0, 2, 3])])

@@ -14,6 +14,7 @@ from qunfs.protocol.model.messages import (
     Type,
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from tests.adversaries.disk_steps import learns_all_but_b
 from tests.adversaries.forgetting import Forgetting, Mail
 from tests.protocol.scripted import A, B, C
 
@@ -108,25 +109,12 @@ def test_a_server_that_starts_again_while_it_learns_holds_nothing_by_halves() ->
     stage.go(1.0)
 
 
-def _learns_all_but_b(objects: tuple[int, ...] = (A, B)) -> Forgetting:
-    """Server 3 has lost its disk and learnt all but B, which somebody has put under a barrier."""
-    stage = Forgetting(objects, b=0, t=1)
-    for obj in objects:
-        stage.do(METHOD, [obj], range(3), range(4))
-    stage.do(METHOD, [B], range(3), [2])
-    stage.do(BARRIER, [B], range(3), range(3))
-    stage.lose(3)
-    stage.go(2.0)
-    assert [stage.knows(3, obj) for obj in objects] == [obj != B for obj in objects]
-    return stage
-
-
 def test_what_lost_while_others_were_asked_is_not_learnt() -> None:
     """Servers 0 and 1 tell server 3, which has learnt A, of y on {A, B}; before server 2 replies, y loses on A to what
     3 itself accepts there.  By that 3 takes y for established and learns it on B; when 2 loses its disk next it does so
     too, and y is established on B alone.
     """
-    stage = _learns_all_but_b()
+    stage = learns_all_but_b()
     stage.do(COPY, [B], range(3), range(3))
     stage.do(METHOD, [A, B], range(3), [0, 1])
     stage.go(1.0, lambda sender, _, payload: None if (sender, payload[0]) == (2, Type.RECALL_REPLY) else payload)
