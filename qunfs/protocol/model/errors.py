@@ -37,6 +37,13 @@ class ObjectDamaged(StorageError):
         self.obj = obj
 
 
+class ObjectBuried(ObjectDamaged):
+    """Only a tombstone is left of an object.  That is no fault, but the replica does without the object just so."""
+
+    def __str__(self) -> str:
+        return f"object {self.obj:016x} was removed long ago"
+
+
 class VersionMissing(QunfsError):
     """An object version that is not (or no longer) held in this store."""
 

@@ -92,5 +92,11 @@ class Limits:
     """Fruitless requests that a client may send before it is ignored for a while.  A correct client sends that many
     only to a replica that has lost its disk, and can then use the others."""
 
+    rest_after_s: float = 600.0
+    """An object that is unchanged for so long loses its old versions: they serve slow requests, for seconds."""
+
+    bury_after_s: float = 3600.0
+    """A removed object shrinks to a tombstone after so long.  Until then it can answer an update that is repeated."""
+
 
 DEFAULT_LIMITS = Limits()

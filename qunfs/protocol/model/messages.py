@@ -430,6 +430,10 @@ class BeginReply(NamedTuple):
         return join_reply(Type.BEGIN_REPLY, number, pack(self))
 
 
+TOMBSTONE: Final = b"\x00"
+"""In place of the history of a buried object."""
+
+
 class RecallReply(NamedTuple):
     """Histories by ascending object id; empty for an object that the server cannot serve.
 
