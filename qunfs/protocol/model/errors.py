@@ -82,3 +82,7 @@ def ahead_or_behind(seconds: float) -> str:
 
 class OperationGivenUp(QunfsError):
     """The caller has stopped waiting for an operation, which may or may not take effect."""
+
+
+class OutcomeUnknown(OperationGivenUp):
+    """An update may have taken effect, and its answer is not kept any more.  It does not take effect from now on."""

@@ -46,6 +46,8 @@ class Code(IntEnum):
     """The reply was full before this one's turn came: ask again (queries only)."""
     DELEGATED = 7
     """Objects are delegated to the leases in the answer, which have to be recalled (updates only)."""
+    GONE = 8
+    """An update would change the removed objects in the answer; or an object of a query is buried at this replica."""
 
 
 class MethodClass(IntEnum):
