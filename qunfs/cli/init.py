@@ -38,6 +38,10 @@ def init(
     contents: Annotated[
         Contents, typer.Option(help="local: a file's bytes stay with its writer; replicated: the servers keep them.")
     ] = Contents.LOCAL,
+    times: Annotated[
+        str | None,
+        typer.Option(metavar="NAME=TIME,...", help="Other rest_after, bury_after, gc_every, gc_grace or scrub_every."),
+    ] = None,
 ) -> None:
     """Make a cluster.
 
@@ -48,12 +52,14 @@ def init(
     Example:
       qunfs init c -b 1
       qunfs init c --contents replicated
+      qunfs init c --times rest_after=1m,bury_after=10m
       qunfs init c -b 1 --servers a:9000,b:9000,c:9000,d:9000,e:9000,f:9000
 
     Exit codes: 0 made, 1 not made (DIR is in use, or the numbers make no cluster), 2 wrong usage.
     """
     from qunfs import cluster
     from qunfs.cli.listening import loopback_warnings, named_like_this_machine
+    from qunfs.cluster.times import DEFAULT_TIMES, parse_times
 
     made = cluster.create(
         directory,
@@ -62,13 +68,14 @@ def init(
         addresses=None if servers is None else parse_addresses(servers),
         clients=int(clients) if clients.isdecimal() else [name.strip() for name in clients.split(",")],
         contents=contents.value,
+        times=DEFAULT_TIMES if times is None else parse_times(times),
     )
     names = ", ".join(client.name for client in made.clients[:4]) + (", ..." if len(made.clients) > 4 else "")
     where = f"{made.servers[0].host}:{made.servers[0].port}" + (" and following" if made.n > 1 else "")
     say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
     if made.replicates_contents:
         tell_of_contents(made)
-    for warning in loopback_warnings(made, named_like_this_machine(made)):
+    for warning in (*loopback_warnings(made, named_like_this_machine(made)), *made.times.warnings()):
         say(warning)
     quoted = shlex.quote(str(directory))
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]

@@ -43,6 +43,8 @@ def reload(
     for version, differs in dict.fromkeys((old.version, history.differences(old, loaded)) for old in before):
         if differs:
             say(f"against version {version}, this file {differs}")
+    for warning in loaded.times.warnings():
+        say(warning)
     if is_overruled:
         say(f"{loaded.directory / cluster.FILE_NAME} is version {loaded.version} now: bring it to all other machines")
     running = take_over(loaded)

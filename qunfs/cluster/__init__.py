@@ -2,7 +2,7 @@
 
 ::
 
-    DIR/cluster.toml               public: quorums, addresses, certificates, rights, the root's first attributes
+    DIR/cluster.toml               public: quorums, addresses, certificates, rights, times, the root's first attributes
     DIR/cluster.toml.old           the same before the last change
     DIR/cluster.toml.taken         the version that this machine has taken last; each server keeps one too
     DIR/servers/I/{cert.pem,key.pem,mac.key}    private to server I (0700); its data goes to servers/I/data
@@ -17,5 +17,6 @@ A host needs cluster.toml and the directories of the principals that run there, 
 from qunfs.cluster.file import load
 from qunfs.cluster.making import create
 from qunfs.cluster.model import FILE_NAME, Client, Cluster, Genesis, Rights, Server, Squash
+from qunfs.cluster.times import Times
 
-__all__ = ["FILE_NAME", "Client", "Cluster", "Genesis", "Rights", "Server", "Squash", "create", "load"]
+__all__ = ["FILE_NAME", "Client", "Cluster", "Genesis", "Rights", "Server", "Squash", "Times", "create", "load"]

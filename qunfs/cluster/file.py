@@ -25,6 +25,7 @@ from qunfs.cluster.model import (
 from qunfs.cluster.saved_text import parsed
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, Table
+from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.paths import absolute, read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -128,6 +129,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         reserve_bytes=top.integer("reserve_bytes", 0, BYTES_MAX) if top.has("reserve_bytes") else RESERVE_BYTES,
         history=top.links("history") if top.has("history") else (),
         retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
+        times=_load_times(top),
     )
     try:
         _ = cluster.peers
@@ -149,7 +151,8 @@ def _is_replicated(top: Table) -> bool:
 
 
 def _tables_below(top: Table) -> list[Table]:
-    return [top.table("genesis"), *top.tables("server", DEFAULT_LIMITS.servers_max), *top.tables("client", CLIENTS_MAX)]
+    members = [*top.tables("server", DEFAULT_LIMITS.servers_max), *top.tables("client", CLIENTS_MAX)]
+    return [top.table("genesis"), *([top.table("times")] if top.has("times") else []), *members]
 
 
 def _refuse_misplaced(top: Table) -> None:
@@ -158,6 +161,13 @@ def _refuse_misplaced(top: Table) -> None:
         for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index"):
             if table.has(name):
                 raise table.error(name, "at the top of the file, above [genesis]")
+
+
+def _load_times(top: Table) -> Times:
+    if not top.has("times"):
+        return Times()
+    table = top.table("times")
+    return Times(**{f"{key}_s": table.seconds(key) for key in TIME_KEYS if table.has(key)})
 
 
 def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
@@ -219,6 +229,8 @@ def text_of(cluster: Cluster) -> str:
         f"mode = 0o{cluster.genesis.mode:o}",
         f"time_ns = {cluster.genesis.time_ns}",
     ]
+    if changed := cluster.times.changed():
+        lines += ["", "[times]", *(f'{key} = "{text}"' for key, text in changed.items())]
     for server in cluster.servers:
         lines += ["", "[[server]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
         lines += [f"block_port = {server.block_port}"] if server.block_port else []

@@ -3,7 +3,8 @@
 A file lists the hashes of all versions that it was made from, so that a machine may skip some.  A command lists the
 version that it writes as well: whoever edits that file and increments its version has named the predecessor thereby.
 
-A hash is of who takes part and what they may do, not of the text.  It guards against mistakes, and is no signature.
+A hash is of who takes part, what they may do, and the times that are not the defaults; not of the text.  It guards
+against mistakes, and is no signature.
 """
 
 import hashlib
@@ -13,6 +14,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from qunfs.cluster.model import Client, Cluster, Link
+from qunfs.cluster.times import TIME_KEYS
 
 _DIFFERENCES_MAX: Final = 8
 """That one line names."""
@@ -25,7 +27,8 @@ def link_of(cluster: Cluster) -> Link:
         [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
         for one in sorted(cluster.clients, key=lambda client: client.index)
     ]
-    text = json.dumps([cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients])
+    times = [changed] if (changed := cluster.times.changed()) else []
+    text = json.dumps([cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times])
     return cluster.version, hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
 
@@ -79,6 +82,9 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
         yield f"has {new.n} servers instead of {old.n}"
     if old.key_fingerprint != new.key_fingerprint:
         yield "has replicated contents under a new key" if new.replicates_contents else "has no replicated contents"
+    for key in TIME_KEYS:
+        if old.times.text_of(key) != new.times.text_of(key):
+            yield f"has {key} {new.times.text_of(key)} instead of {old.times.text_of(key)}"
 
 
 def _of_client(old: Client, new: Client) -> Iterator[str]:

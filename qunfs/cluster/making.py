@@ -14,6 +14,7 @@ from qunfs.cluster.contents import with_contents
 from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server, is_free
+from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
 from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
@@ -36,6 +37,7 @@ def create(
     clients: int | Sequence[str] = 4,
     genesis: Genesis | None = None,
     contents: str = "local",
+    times: Times = DEFAULT_TIMES,
 ) -> Cluster:
     """Make a cluster: keys, certificates and cluster.toml, in a new or empty directory.
 
@@ -52,6 +54,7 @@ def create(
     names = [f"client-{i + 1}" for i in range(clients)] if isinstance(clients, int) else list(clients)
     addresses = _free_addresses(quorums.n) if addresses is None else addresses
     _check_arguments(names, addresses)
+    check_times(times)
     if contents not in CONTENTS:
         raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
     genesis = genesis or Genesis(os.getuid(), os.getgid(), 0o755, time.time_ns())
@@ -59,7 +62,7 @@ def create(
         identity = os.urandom(16)
         servers = tuple(_create_server(directory, identity, i, *address) for i, address in enumerate(addresses))
         pinned = tuple(_create_client(directory, identity, i + 1, name) for i, name in enumerate(names))
-        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis)
+        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times)
         if contents == "replicated":
             cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)

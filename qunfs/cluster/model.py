@@ -7,14 +7,16 @@ import ipaddress
 import os
 import socket
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Final, Literal
 
+from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.paths import SMALL_BYTES_MAX, read_small
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.quorum import QuorumSystem
 
 FILE_NAME: Final = "cluster.toml"
@@ -114,6 +116,12 @@ class Cluster:
     """The versions that this one was made from, in order; itself too, unless it was made by hand."""
     retired_index: int = 0
     """The highest index of a client that is gone, if that is above all present ones."""
+    times: Times = DEFAULT_TIMES
+
+    @cached_property
+    def limits(self) -> Limits:
+        """What replicas and clients go by."""
+        return replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
 
     @property
     def highest_index(self) -> int:

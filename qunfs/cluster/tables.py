@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
+from qunfs.cluster.times import TIME_KEYS, TIME_RULE, seconds_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
@@ -19,9 +20,11 @@ log = logging.getLogger(__name__)
 KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
-        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index", "genesis", "server", "client"),
+        *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index"),
+        *("genesis", "times", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
+    "times": TIME_KEYS,
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
     "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
 }
@@ -41,6 +44,8 @@ def _is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
+    if key == "times":
+        return not isinstance(value, dict)
     if key == "replacement":
         return not re.fullmatch(r"[0-9a-fA-F]{16}", str(value).strip())
     if key == "contents":
@@ -122,6 +127,12 @@ class Table:
         if not isinstance(value, str) or not pattern.fullmatch(value.strip()):
             raise self.error(field, must)
         return value.strip()
+
+    def seconds(self, field: str) -> float:
+        seconds = seconds_of(self._fields.get(field))
+        if seconds is None:
+            raise self.error(field, TIME_RULE)
+        return seconds
 
     def quorums(self, n: int) -> QuorumSystem:
         """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""

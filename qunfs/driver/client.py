@@ -37,7 +37,7 @@ class QuClient(Driver[Client]):
         principal = cluster.client(name)
         identity = Identity(principal.index, os.urandom(SESSION_BYTES))
         uniform = random.SystemRandom().random
-        client = self._machine(identity, cluster.quorums, registry, uniform, objects_kept=objects_kept)
+        client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
 

@@ -96,7 +96,14 @@ class Service:
         self._rights = _rights(cluster)
         self._authenticator = Authenticator(server, cluster.pair_keys(server))
         self._replica = factory(
-            server, cluster.quorums, self._authenticator, REGISTRY, store, self._rights, describe=self._describe
+            server,
+            cluster.quorums,
+            self._authenticator,
+            REGISTRY,
+            store,
+            self._rights,
+            limits=cluster.limits,
+            describe=self._describe,
         )
         self.registers = RegisterService(cluster, server, durability)
         self._lost = self._replica.patience.lost
@@ -242,6 +249,7 @@ class Service:
             self._authenticator.use(pair_keys)
         for server in renewed:
             self._replica.renewed(server)
+        self._replica.limits = new.limits
         self.registers.take_over(new)
         self._cluster, self._file_hash = new, link_of(new)[1]
         if self.on_reload is not None:
