@@ -116,6 +116,11 @@ class QuClient(Driver[Client]):
         """A server went by another cluster.toml than others: that explains what they held against each other's MACs."""
         self._client.reconciled(server)
 
+    def take_over(self, new: Cluster) -> None:
+        """Go on by another version of the cluster, its times included.  Raises LocalError; then nothing has changed."""
+        super().take_over(new)
+        self._client.use_limits(new.limits)
+
     def _why_waiting(self, now: float, /) -> str:
         silent = self._client.rpc.silent(now)
         missing = {s: self._down.get(s, "no answer") for s in silent}

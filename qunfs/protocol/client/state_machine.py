@@ -198,6 +198,10 @@ class Client:
         self.rpc.disconnected(server, now)
         self._settle()
 
+    def use_limits(self, limits: Limits) -> None:
+        """Go by these from now on: the cluster's times have changed."""
+        self._context.limits = limits
+
     def renewed(self, server: int, now: float) -> None:
         """A server has other keys: it cannot check the MACs that others have issued to it, nor they its own, so far."""
         self._now = now
