@@ -10,7 +10,14 @@ import pyfuse3
 
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OperationGivenUp, OperationRefused, WrongClock
+from qunfs.protocol.model.errors import (
+    JournalUnwritable,
+    NoRoom,
+    OperationGivenUp,
+    OperationRefused,
+    OutcomeUnknown,
+    WrongClock,
+)
 
 log = logging.getLogger(__name__)
 
@@ -130,13 +137,13 @@ def _fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
         return error
     if isinstance(error, StatusError):
         return pyfuse3.FUSEError(errno_of(error.status))
-    if isinstance(error, OperationGivenUp):
+    if isinstance(error, OperationGivenUp) and not isinstance(error, OutcomeUnknown):  # after EINTR programs try again
         return pyfuse3.FUSEError(errno.EINTR)
     request = name.lstrip("_")  # a handler's inner part is named like the handler
     if isinstance(error, WrongClock):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ETIME)
-    if isinstance(error, NoRoom | JournalUnwritable):  # gathered updates are stuck
+    if isinstance(error, NoRoom | JournalUnwritable | OutcomeUnknown):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ENOSPC if isinstance(error, NoRoom) else errno.EIO)
     if isinstance(error, OperationRefused):  # cluster.toml does not let this client act for that user

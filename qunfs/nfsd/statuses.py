@@ -8,7 +8,14 @@ import pyfuse3
 
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.errors import NoRoom, OperationGivenUp, OperationRefused, QunfsError, WrongClock
+from qunfs.protocol.model.errors import (
+    NoRoom,
+    OperationGivenUp,
+    OperationRefused,
+    OutcomeUnknown,
+    QunfsError,
+    WrongClock,
+)
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -35,7 +42,7 @@ def status_of(error: Exception) -> nfsstat3:
     log.warning("a call fails: %s", error)
     if isinstance(error, OSError):
         return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)
-    if isinstance(error, WrongClock | OperationGivenUp):
+    if isinstance(error, WrongClock | OperationGivenUp) and not isinstance(error, OutcomeUnknown):
         return nfsstat3.NFS3ERR_JUKEBOX
     if isinstance(error, NoRoom):
         return nfsstat3.NFS3ERR_NOSPC

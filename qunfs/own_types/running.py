@@ -18,7 +18,7 @@ from qunfs.protocol.model.recent_cache import Recent
 
 TOKEN_BYTES: Final = 12
 TOKENS_KEPT: Final = 4096
-"""Of an object's last updates.  The protocol remembers only 16 sessions of a client, and each connect is one."""
+"""Of an object's last updates.  The protocol remembers a limited number of sessions, and each connect is one."""
 _TOKEN_ROWS: Final = b"C"
 _HEADER_ROW: Final = b"H"
 _SLOW_S: Final = 0.1

@@ -8,6 +8,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code, Method, Operation
+from qunfs.protocol.replica.duplicates import CLIENT_BYTES_MAX, ENTRY_BYTES_MIN
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from qunfs.protocol.store.versions import VersionStore
@@ -17,6 +18,7 @@ from tests.support.harness import CREDENTIALS
 from tests.support.records import timestamp
 
 CLIENT = 4
+MOST = CLIENT_BYTES_MAX // ENTRY_BYTES_MIN
 
 
 class Objects:
@@ -110,11 +112,13 @@ def test_clients_and_sessions_are_told_apart() -> None:
 def test_a_client_that_fills_the_cache_evicts_its_own_oldest_sessions_only() -> None:
     objects = Objects()
     objects.run(_append(b"theirs", 1), client=CLIENT + 1)
-    for session in range(1, 2 + DEFAULT_LIMITS.sessions_per_client):
-        assert objects.run(_append(b"x", 1, session=session)).effective
-    assert not objects.run(_append(b"theirs", 1), client=CLIENT + 1).effective
-    assert not objects.run(_append(b"x", 1, session=2)).effective
-    assert objects.run(_append(b"x", 1, session=1)).effective, "the least recent session went"
+    sent = [altered(_append(b"x", 1), session=b"%16d" % -at, client_time=1000 * at) for at in range(1, 2 + MOST)]
+    for operation in sent:
+        assert objects.run(operation).effective
+    assert objects.run(_append(b"theirs", 1), client=CLIENT + 1).code is Code.OK
+    assert objects.run(sent[1]).code is Code.OK
+    assert objects.run(sent[0]).code is Code.FORGOTTEN, "the least recent session went"
+    assert objects.ledger(A) == [b"theirs", *[b"x"] * len(sent)]
 
 
 def test_a_refusal_makes_no_version_and_is_not_remembered() -> None:

@@ -64,6 +64,7 @@ class Group:
             members=tuple(self.members),
             session=session,
             sequence=sequence,
+            since=first.client_time or 1,
         )
 
 

@@ -8,7 +8,7 @@ from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.client.repair_plan import Prepared
 from qunfs.protocol.client.update_round import Outcome, UpdateRound, send
-from qunfs.protocol.model.errors import LocalError, NoRoom, OperationRefused, WrongClock, WrongType
+from qunfs.protocol.model.errors import LocalError, NoRoom, OperationRefused, OutcomeUnknown, WrongClock, WrongType
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, VOID_ANSWER, Call, Code, Operation, time_within
 from qunfs.protocol.model.quorum import mask_of, servers_of
@@ -24,6 +24,7 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
     """The answer of an update.  Raises LocalError, and OperationRefused when more servers refuse it than can be faulty.
 
     Raises NoRoom when it needs space and the disks are full: it has not taken effect then, and never will.
+    Raises OutcomeUnknown when its home may have forgotten it.
     ``queued``: the caller is first in the queues of its objects already.
     """
     ids, types = ids_and_types(call)
@@ -35,7 +36,7 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
         raise NoRoom(_NO_ROOM)
     context.counters["updates"] += 1
     context.sequence += 1
-    operation = _stamp(context, call, ids, types, call.sequence or context.sequence)
+    operation = _stamp(context, call, ids, types, call.sequence or context.sequence, call.since if call.sequence else 0)
     retries: _Retries | None = None  # most updates need none
     recalls: Recalls | None = None
     while True:
@@ -55,9 +56,8 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
             if outcome.code is Code.DELEGATED:
                 recalls = recalls or Recalls(context, update, call.credentials)
                 yield from recalls.wait_for(outcome.answer)
-                operation = _operation(
-                    context, call, ids, types, operation.sequence, context.passes.beside(recalls.passes)
-                )
+                passes = context.passes.beside(recalls.passes)
+                operation = _operation(context, call, ids, types, operation.sequence, operation.since, passes)
                 continue
             answer = _result(outcome)
             if answer == VOID_ANSWER:
@@ -75,7 +75,7 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
                 VOID, home, NO_ARGUMENT, call.credentials, call.home, session=call.session, sequence=call.sequence
             )
             ids, types = ids_and_types(call)
-            operation = _stamp(context, call, ids, types, operation.sequence)
+            operation = _stamp(context, call, ids, types, operation.sequence, operation.since)
         pause = retries.failed(phase, ids)
         if pause is not None:
             yield pause
@@ -171,13 +171,19 @@ def _lacks_room(context: ClientContext, call: Call) -> bool:
 
 
 def _stamp(
-    context: ClientContext, call: Call, ids: tuple[int, ...], types: tuple[str, ...], sequence: int
+    context: ClientContext, call: Call, ids: tuple[int, ...], types: tuple[str, ...], sequence: int, since: int
 ) -> Operation:
-    return _operation(context, call, ids, types, sequence, context.passes.shown)
+    return _operation(context, call, ids, types, sequence, since, context.passes.shown)
 
 
 def _operation(
-    context: ClientContext, call: Call, ids: tuple[int, ...], types: tuple[str, ...], sequence: int, passes: bytes
+    context: ClientContext,
+    call: Call,
+    ids: tuple[int, ...],
+    types: tuple[str, ...],
+    sequence: int,
+    since: int,
+    passes: bytes,
 ) -> Operation:
     time = time_within(call.time, context.wall_ns())
     session = call.session if call.sequence else context.identity.session
@@ -195,17 +201,23 @@ def _operation(
         lease=call.lease,
         passes=passes,
         members=call.members,
+        since=since,
+        lasting=call.sequence != 0,
     )
 
 
 def _with_new_time(context: ClientContext, call: Call, operation: Operation) -> Operation:
     """The operation with the clock read again.  It keeps its sequence number, so it still takes effect only once."""
-    return _stamp(context, call, operation.objects, operation.types, operation.sequence)
+    return _stamp(context, call, operation.objects, operation.types, operation.sequence, operation.since)
 
 
 def _result(outcome: Outcome) -> bytes:
     if outcome.code in (Code.OK, Code.FAILED):
         return outcome.answer
+    if outcome.code is Code.FORGOTTEN:
+        raise OutcomeUnknown(
+            "the replicas no longer know whether this update has taken effect: look before you repeat it"
+        )
     raise refusal_of(outcome.code)
 
 

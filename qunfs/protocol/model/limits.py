@@ -60,7 +60,7 @@ class Limits:
     """How far correct clocks may be apart; wide, since those of clients only feed mtime and ctime."""
 
     sessions_per_client: int = 16
-    """Duplicate-cache entries kept per client in a home object."""
+    """Recent duplicate-cache entries that a home object keeps per client however long they are; of short ones, more."""
 
     waiting_requests_max: int = 4096
     """Requests parked at a replica while object syncs run; more are refused as BUSY.  One client may hold no more

@@ -48,6 +48,8 @@ class Code(IntEnum):
     """Objects are delegated to the leases in the answer, which have to be recalled (updates only)."""
     GONE = 8
     """An update would change the removed objects in the answer; or an object of a query is buried at this replica."""
+    FORGOTTEN = 9
+    """The home has dropped entries of its duplicate cache, and one of them may have been this update's."""
 
 
 class MethodClass(IntEnum):
@@ -152,6 +154,8 @@ class Registry:
 
     def __init__(self) -> None:
         self._methods: dict[tuple[str, int], Method] = {}
+        self.sweepers: Final[list[Callable[[ObjectView, int], None]]] = []
+        """Called with home and time of an update that sweeps the duplicate cache, to drop what else is old there."""
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
@@ -205,6 +209,7 @@ class Operation:
         "client_time",
         "credentials",
         "home",
+        "lasting",
         "lease",
         "members",
         "method",
@@ -212,6 +217,7 @@ class Operation:
         "passes",
         "sequence",
         "session",
+        "since",
         "types",
         "version",
     )
@@ -232,10 +238,14 @@ class Operation:
         lease: bytes = b"",
         passes: bytes = b"",
         members: "tuple[Operation, ...]" = (),
+        since: int = 0,
+        lasting: bool = False,
     ) -> None:
         """``received`` are the bytes it was parsed from, when it came over the network.
 
         ``lease`` is the caller's own and ``passes`` are for those of others; ``members``: a group's argument, parsed.
+        ``since`` is the same in all attempts at an update: the ``client_time`` of the first, which need not give it.
+        ``lasting``: the update may be sent again after days.
         """
         self.objects: Final = objects
         self.types: Final = types
@@ -251,6 +261,8 @@ class Operation:
         self.lease: Final = lease
         self.passes: Final = passes
         self.members: Final = members
+        self.since: Final = since or client_time
+        self.lasting: Final = lasting
 
     @property
     def wire(self) -> bytes:
@@ -262,8 +274,10 @@ class Operation:
             else:
                 header = pack((self.types, self.method, self.version, uid, gid, groups))
             count = len(self.objects)
-            fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), count)
-            self._wire = b"".join((fixed, header, _IDS[count].pack(*self.objects), self.argument))
+            since = b"" if self.since == self.client_time else _SINCE.pack(self.since)
+            flagged = count | (_HAS_SINCE if since else 0) | (_LASTING if self.lasting else 0)
+            fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), flagged)
+            self._wire = b"".join((fixed, header, since, _IDS[count].pack(*self.objects), self.argument))
         return self._wire
 
     def __eq__(self, other: object) -> bool:
@@ -291,8 +305,11 @@ class _CallHeader:
 
 
 _FIXED: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
-"""Client time, home, session, sequence; the length of the header and the number of objects.  Behind it lie the header
-in msgpack, the objects' ids and the argument."""
+"""Client time, home, session, sequence; the length of the header and the number of objects, with two flags.  Behind it
+lie the header in msgpack, ``since`` if it is flagged, the objects' ids and the argument.  Journals hold this too."""
+_HAS_SINCE: Final = 0x80
+_LASTING: Final = 0x40
+_SINCE: Final = struct.Struct(">Q")
 _FIXED_BYTES: Final = _FIXED.size
 _SHAPE: Final = (tuple, str, int, int, int, tuple)
 _SHAPE_WITH_LEASES: Final = (tuple, str, int, int, int, tuple, bytes, bytes)
@@ -328,15 +345,19 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     session: bytes
     sequence: int
     length: int
-    count: int
+    flagged: int
     objects: tuple[int, ...]
+    since = 0
     try:
-        client_time, home, session, sequence, length, count = _FIXED.unpack_from(data)
-        at = _FIXED_BYTES + length
+        client_time, home, session, sequence, length, flagged = _FIXED.unpack_from(data)
+        at, count = _FIXED_BYTES + length, flagged & (_LASTING - 1)
+        if flagged & _HAS_SINCE:
+            since = _SINCE.unpack_from(data, at)[0]
+            at += _SINCE.size
         objects = _IDS[count].unpack_from(data, at)
     except (struct.error, IndexError) as error:
         raise MalformedMessage("operation cut short, or on too many objects") from error
-    packed = data[_FIXED_BYTES:at]
+    packed = data[_FIXED_BYTES : _FIXED_BYTES + length]
     header = _headers.get(packed)
     if header is None:
         header = _header_untrusted(packed)
@@ -351,6 +372,7 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         and len(header.types) == count
         and len(argument) <= _ARGUMENT_MAX
         and client_time < _TIME_END
+        and since < _TIME_END
         and (home == 0 or home in objects)
     )
     if not sound:
@@ -374,6 +396,8 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         header.lease,
         header.passes,
         _members_untrusted(argument, objects, client_time) if header.has_members else (),
+        since,
+        bool(flagged & _LASTING),
     )
 
 
@@ -458,6 +482,8 @@ class Call:
     session: bytes = NO_SESSION
     sequence: int = 0
     """Both for an update that must run once although several processes may send it; 0: the client numbers it."""
+    since: int = 1
+    """With them: a time, in ns of the wall clock, that all those processes give; best just before the first sends."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""

@@ -1,11 +1,9 @@
 """Running a method on object versions, exactly once (docs/protocol.md, "Exactly once"; paper section 3.5).
 
-The home object's state remembers, per client, its last sessions with the last sequence and answer of each, so that an
-operation which took effect is answered and not run again, whatever repaired it forward.  The first update of an object
-also fixes its type.  All of it is object state: versioned, synced and copied like the rest.
+An update that its home remembers (:mod:`duplicates`) is answered and not run again, whatever repaired it forward.  The
+first update of an object also fixes its type.  All of it is object state: versioned, synced and copied like the rest.
 """
 
-import struct
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final
@@ -17,7 +15,6 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import (
     CHAIN,
     NO_ARGUMENT,
-    SESSION_BYTES,
     TYPE_KEY,
     Code,
     Context,
@@ -29,14 +26,9 @@ from qunfs.protocol.model.operation import (
     Registry,
 )
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica.duplicates import key_of, recall, remember
 from qunfs.protocol.replica.marks import Earlier, in_the_way, note_disturbance, with_report
 from qunfs.protocol.store.interface import Overlay
-
-_DUPLICATES: Final = b"\x00d"
-_CLIENT: Final = struct.Struct(">I")
-_ENTRY: Final = struct.Struct(">QQ")
-"""Sequence number and logical time of a session's last update; its answer follows."""
-_AFTER_ALL_SESSIONS: Final = b"\xff" * (SESSION_BYTES + 1)
 
 
 class Execution:
@@ -78,23 +70,21 @@ def run_update(
     method: Method,
     operation: Operation,
     client: int,
-    time: int,
+    time: int,  # noqa: ARG001
     views: dict[int, Overlay],
     limits: Limits,
     registry: Registry | None = None,
 ) -> Execution:
     """Run an update on overlays of its conditioned-on versions; when effective, their changes are the new versions.
 
-    ``time`` is the logical time of the version to be made: it orders the sessions in the duplicate cache.
-    ``registry`` has the methods of a group's members.
+    ``registry`` has the methods of a group's members.  ``time`` has no effect any more.
     """
     home = views[operation.home]
-    key = _session_key(client, operation.session)
+    key = key_of(client, operation.session)
     entry = home.get(key)
-    if entry is not None:
-        remembered = _remembered(entry, operation.sequence)
-        if remembered is not None:
-            return remembered
+    remembered = recall(home, key, entry, operation)
+    if remembered is not None:
+        return Execution(remembered[0], remembered[1], effective=False)
     leases = in_the_way(operation, views)
     if leases:
         return Execution(Code.DELEGATED, leases, effective=False)
@@ -108,9 +98,9 @@ def run_update(
         return execution
     if len(execution.answer) > _ANSWER_MAX:
         return _BAD_ARGUMENT
-    if entry is None:
-        _make_room(home, key[: -len(operation.session)], limits.sessions_per_client)
-    home.put(key, _ENTRY.pack(operation.sequence, time) + execution.answer)
+    if remember(home, key, entry, operation, execution.answer, limits.sessions_per_client) and registry is not None:
+        for sweeper in registry.sweepers:
+            sweeper(home, operation.client_time)
     return execution
 
 
@@ -191,21 +181,6 @@ def _undo(views: dict[int, Overlay], earlier: Earlier) -> None:
         view.writes.update(earlier[obj])
 
 
-def _session_key(client: int, session: bytes) -> bytes:
-    """Each session of each client has its own entry in the duplicate cache."""
-    return _DUPLICATES + _CLIENT.pack(client) + session
-
-
-def _remembered(entry: bytes, sequence: int) -> Execution | None:
-    """The outcome of an update that its session has already run or overtaken; None for a new one."""
-    last = _ENTRY.unpack_from(entry)[0]
-    if last == sequence:
-        return Execution(Code.OK, entry[_ENTRY.size :], effective=False)
-    if last > sequence:
-        return Execution(Code.STALE, b"", effective=False)
-    return None
-
-
 def _untyped(operation: Operation, views: dict[int, Overlay]) -> list[tuple[Overlay, bytes]] | None:
     """The objects that have no type yet, and the one they are to get; None when another is of a wrong type."""
     untyped: list[tuple[Overlay, bytes]] = []
@@ -234,16 +209,3 @@ def _invoke(method: Method, operation: Operation, views: Mapping[int, ObjectView
         raise
     except Exception:  # a malformed argument can surface as anything; the outcome is the same at every replica
         return _BAD_ARGUMENT
-
-
-def _make_room(home: Overlay, prefix: bytes, sessions: int) -> None:
-    """Drop the least recent sessions of one client so that one more fits; other clients are untouched."""
-    entries = _oldest_first(home, prefix)
-    for _, key in entries[: max(0, len(entries) - sessions + 1)]:
-        home.delete(key)
-
-
-def _oldest_first(home: Overlay, prefix: bytes) -> list[tuple[int, bytes]]:
-    """The sessions under a prefix: when each was last used, and its key."""
-    rows = home.scan(prefix, prefix + _AFTER_ALL_SESSIONS)
-    return sorted([(_ENTRY.unpack_from(value)[1], key) for key, value in rows])

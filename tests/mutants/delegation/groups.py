@@ -4,7 +4,7 @@ from qunfs.protocol.client import group
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model import operation
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.replica import admission, execution
+from qunfs.protocol.replica import admission, duplicates, execution
 from qunfs.protocol.replica.execution import Execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -75,7 +75,7 @@ def groups_not_remembered() -> None:
     def forgetting(real, method, update, client, time, views, *rest):
         run = real(method, update, client, time, views, *rest)
         if update.members:
-            views[update.home].delete(execution._session_key(client, update.session))
+            views[update.home].delete(duplicates.key_of(client, update.session))
         return run
 
     wrap(execution.run_update, forgetting)

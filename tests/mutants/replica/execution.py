@@ -1,7 +1,7 @@
 """Broken execution: repeated requests, the duplicate cache, failed methods and types."""
 
 from qunfs.protocol.model.operation import TYPE_KEY, Code
-from qunfs.protocol.replica import execution
+from qunfs.protocol.replica import duplicates, execution
 from qunfs.protocol.replica.execution import Execution
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -37,7 +37,7 @@ def repeats_known_by_history_only() -> None:
 )
 def repeated_operations_run_again() -> None:
     """The duplicate cache is not asked."""
-    returns(execution._remembered, None)
+    returns(duplicates.recall, None)
 
 
 @mutant("the home object remembers", ONCE, f"{EXECUTION}::test_the_home_remembers_whatever_objects_a_reissue_has")
@@ -54,23 +54,23 @@ def first_object_remembers() -> None:
 def lower_sequences_run() -> None:
     """An operation that was overtaken by its session runs."""
 
-    def never_stale(real, entry, sequence):
-        outcome = real(entry, sequence)
-        return None if outcome and outcome.code is Code.STALE else outcome
+    def never_stale(real, *args):
+        outcome = real(*args)
+        return None if outcome and outcome[0] is Code.STALE else outcome
 
-    wrap(execution._remembered, never_stale)
+    wrap(duplicates.recall, never_stale)
 
 
 @mutant("sessions of one client are told apart", ONCE, f"{EXECUTION}::test_clients_and_sessions_are_told_apart")
 def sessions_not_told_apart() -> None:
     """A client has one entry for all its sessions."""
-    wrap(execution._session_key, lambda real, client, session: real(client, bytes(len(session))))
+    wrap(duplicates.key_of, lambda real, client, session: real(client, bytes(len(session))))
 
 
 @mutant("clients are told apart", ONCE, f"{EXECUTION}::test_clients_and_sessions_are_told_apart")
 def clients_not_told_apart() -> None:
     """All clients share their sessions."""
-    wrap(execution._session_key, lambda real, client, session: real(0, session))
+    wrap(duplicates.key_of, lambda real, client, session: real(0, session))
 
 
 @mutant(
@@ -80,7 +80,7 @@ def clients_not_told_apart() -> None:
 )
 def others_sessions_are_evicted() -> None:
     """A busy client has the home forget the others."""
-    wrap(execution._make_room, lambda real, home, prefix, sessions: real(home, execution._DUPLICATES, sessions))
+    wrap(duplicates._newest_first, lambda real, home, prefix, lasting: real(home, duplicates._ENTRIES, lasting))
 
 
 @mutant(
@@ -90,7 +90,7 @@ def others_sessions_are_evicted() -> None:
 )
 def latest_sessions_are_evicted() -> None:
     """The sessions in use are forgotten."""
-    wrap(execution._oldest_first, lambda real, home, prefix: real(home, prefix)[::-1])
+    wrap(duplicates._newest_first, lambda real, *args: real(*args)[::-1])
 
 
 @mutant(
@@ -100,18 +100,18 @@ def latest_sessions_are_evicted() -> None:
 )
 def sessions_are_never_evicted() -> None:
     """A client fills the home's state."""
-    returns(execution._make_room, None)
+    returns(duplicates._make_room, None)
 
 
 @mutant("a hit is answered as a query", ONCE, f"{EXECUTION}::test_a_repeat_gets_the_answer_and_runs_nothing")
 def hits_make_versions() -> None:
     """A repeat makes a version of its own."""
 
-    def with_effect(real, entry, sequence):
-        outcome = real(entry, sequence)
-        return outcome and Execution(outcome.code, outcome.answer, effective=outcome.code is Code.OK)
+    def with_effect(real, *args):
+        outcome = real(*args)
+        return Execution(outcome.code, outcome.answer, effective=outcome.code is Code.OK)
 
-    wrap(execution._remembered, with_effect)
+    wrap(execution.run_update, with_effect)
 
 
 @mutant(
