@@ -18,7 +18,7 @@ from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.messages import Reply, StatusQuery, StatusReply
+from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
@@ -83,13 +83,15 @@ class QuClient(Driver[Client]):
         counters = self._client.counters
         return counters.get("queries answered here", 0) + counters.get("updates gathered", 0)
 
-    async def server_status(self, server: int, timeout_s: float = 2.0) -> dict[str, Any] | None:
+    async def server_status(
+        self, server: int, timeout_s: float = 2.0, chore: Chore = Chore.NONE
+    ) -> dict[str, Any] | None:
         """What a server says of itself, None when it does not answer in time.
 
-        ``clock_ahead_s`` is how far its clock is ahead of this client's.
+        ``clock_ahead_s`` is how far its clock is ahead of this client's.  It is asked for a ``chore`` first.
         """
         asked = WALL.now()
-        reply = await self.ask(server, StatusQuery(), timeout_s)
+        reply = await self.ask(server, StatusQuery(chore), timeout_s)
         if not isinstance(reply, StatusReply):
             return None
         wall_ns = reply.values.pop("wall_ns", None)

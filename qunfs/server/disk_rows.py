@@ -72,6 +72,15 @@ class DiskRows:
             self._table.close()
             raise
 
+    @property
+    def table(self) -> LmdbRows:
+        """The database, without what waits in the log."""
+        return self._table
+
+    def promised(self) -> tuple[int, int]:
+        """So many rows with so many bytes may be applied next, and the database has blocks for them."""
+        return self._rows_sure, 2 * self._logged_sure
+
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         rows = self._table.scan(start, stop)
         if start <= _APPLIED and (stop is None or stop > _APPLIED):

@@ -54,8 +54,11 @@ class LmdbRows:
     """
 
     def __init__(self, directory: Path, durability: Durability, map_bytes_min: int = MAP_BYTES_MIN) -> None:
-        self._directory = directory
+        self.directory = directory
+        self.durability: Durability = durability
         self._maps = durability == "async"
+        self.on_apply: Callable[[Sequence[tuple[bytes, bytes | None]]], None] | None = None
+        """Hears of the rows that are about to change."""
         self.wait_for_room: Callable[[], bool] = _never
         """Called whenever nothing can be written for lack of room; unless it returns True, that is fatal."""
         self.failure: str | None = None
@@ -78,10 +81,10 @@ class LmdbRows:
             raise self.fail(error) from error
 
     def _open_environment(self, map_bytes_min: int) -> lmdb.Environment:
-        data = self._directory / "data.mdb"
+        data = self.directory / "data.mdb"
         in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if data.exists() else 0
         return lmdb.open(
-            os.fsencode(self._directory),
+            os.fsencode(self.directory),
             map_size=max(map_bytes_min, _MAP_FACTOR * in_use),
             mode=0o600,
             writemap=self._maps,
@@ -108,6 +111,8 @@ class LmdbRows:
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Change rows in one transaction, None removing one; in key order it goes page after page."""
+        if self.on_apply is not None:
+            self.on_apply(rows)
         try:
             changed = [(key, value) for key, value in rows if value is not None]
             removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
@@ -146,7 +151,7 @@ class LmdbRows:
         """Drop what was not committed and let go of the files."""
         if self.failure is None:
             self._release()
-            self.failure = f"the data in {self._directory} has been closed"
+            self.failure = f"the data in {self.directory} has been closed"
 
     def check(self) -> None:
         """Raise StorageError when the rows have failed or been closed."""
@@ -162,7 +167,29 @@ class LmdbRows:
         transaction.commit()
         self._transaction = None
 
+    # ---- for a rewrite
+
+    def entries(self) -> int:
+        """How many rows there are."""
+        return self._environment.stat()["entries"]
+
+    def is_at(self, path: Path) -> bool:
+        """Whether this is the database's file, and no link to it.  Raises OSError."""
+        return os.path.samestat(path.lstat(), os.fstat(self._file))
+
+    def exchange(self, other: "LmdbRows") -> None:
+        """Go on with the file of another, which has the same rows; that one is left with this one's, to close it."""
+        self._end_transaction()
+        other._end_transaction()
+        self._environment, other._environment = other._environment, self._environment
+        self._file, other._file = other._file, self._file
+        self._allocated_bytes, self._map_bytes = other._allocated_bytes, other._map_bytes
+
     # ---- room
+
+    def allocated_bytes(self) -> int:
+        """What the file takes on the disk."""
+        return self._allocated_bytes
 
     def room(self) -> int:
         """How many bytes can still be written, whoever fills the disk; asks for more when these are few."""
@@ -194,12 +221,12 @@ class LmdbRows:
 
     def _cost(self, rows: int, size: int) -> int:
         """What changing rows takes at most: the pages with them anew, or all pages."""
-        return size + min(_PUT_BYTES * rows, self._live_bytes() + 2 * size + _SLACK_BYTES)
+        return size + min(_PUT_BYTES * rows, self.live_bytes() + 2 * size + _SLACK_BYTES)
 
     def _room(self) -> int:
-        return self._allocated_bytes - self._live_bytes()
+        return self._allocated_bytes - self.live_bytes()
 
-    def _live_bytes(self) -> int:
+    def live_bytes(self) -> int:
         """The pages that hold something; those that others have left are used again."""
         told = self._environment.stat()
         return (told["branch_pages"] + told["leaf_pages"] + told["overflow_pages"]) * _PAGE_BYTES
@@ -240,10 +267,10 @@ class LmdbRows:
         """What to raise; nothing is to be read or written any more."""
         is_damaged = isinstance(error, _DAMAGED)
         if self.failure is None:
-            self.failure = f"the data in {self._directory} is damaged ({error}): rebuild this server from the others"
+            self.failure = f"the data in {self.directory} is damaged ({error}): rebuild this server from the others"
             if not is_damaged:
                 remedy = process_remedy(error) or "free space or repair the disk"
-                self.failure = f"cannot keep data in {self._directory} ({error}): {remedy}, then start the server again"
+                self.failure = f"cannot keep data in {self.directory} ({error}): {remedy}, then start the server again"
             self._release()
         return DataLost(self.failure) if is_damaged else StorageError(self.failure)
 

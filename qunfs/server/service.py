@@ -23,11 +23,13 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
+from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.reloading import Word, give_word
+from qunfs.server.compaction import Compaction
 from qunfs.server.links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
 from qunfs.server.links import Links
 from qunfs.server.lmdb_rows import Durability
@@ -106,6 +108,8 @@ class Service:
             describe=self._describe,
         )
         self.registers = RegisterService(cluster, server, durability)
+        self.compaction = Compaction(store, server, cluster.n)
+        self._replica.on_chore = self._take_chore
         self._lost = self._replica.patience.lost
         """Clients that ask for too much: the replica adds them."""
         self.reads = reads
@@ -179,7 +183,8 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._read_again()
-                self._turns.poll(self._reactor, SYNC_TICK_S if busy else IDLE_WAIT_S)
+                self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, self.compaction.wait_s()))
+                self.compaction.work()
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()
@@ -191,6 +196,7 @@ class Service:
         """See to what need not be looked at with each wake-up."""
         self._checkpoints_seen = self._store.checkpoints
         self._look_at_room()
+        self.compaction.look(time.time(), self._cluster.times.rest_after_s)
         self._mark_time()
         self._others.keep_up()
         self._tell_if_unnoted()
@@ -214,11 +220,17 @@ class Service:
 
     def _wait_for_room(self) -> bool:
         """Called where not even the reserve was enough; whether to try again."""
+        self.compaction.make_way()
         if not self._waits_for_room:
             self._waits_for_room = True
             log.error("no room at all in %s: server %d waits", self._cluster.data_directory(self._server), self._server)
         time.sleep(_ROOM_WAIT_S)
         return self._stopping.signal is None
+
+    def _take_chore(self, chore: Chore) -> None:
+        """Called in the middle of a batch, so the work comes later."""
+        if chore is Chore.REWRITE:
+            self.compaction.ask()
 
     # ---- another cluster.toml
 
@@ -459,6 +471,7 @@ class Service:
             "fsyncs": self._store.fsyncs + self.registers.fsyncs(),
             "damaged_objects": len(self._store.damaged),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
+            **self.compaction.status(),
             "room": self._replica.room.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }
@@ -537,6 +550,7 @@ def _run_once(
     try:
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
         closing.callback(service.registers.close)
+        closing.callback(service.compaction.close)
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
             carried.on_service(service)

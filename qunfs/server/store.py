@@ -20,6 +20,7 @@ from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.versions import Genesis, VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
+from qunfs.server.rewriting import remove_leftovers
 from qunfs.system_errors import process_remedy
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -43,6 +44,11 @@ class ReplicaStore(VersionStore):
         self._disk = rows
         self._lock = lock
         self._room = Room.ENOUGH
+
+    @property
+    def disk(self) -> DiskRows:
+        """Where the versions are kept."""
+        return self._disk
 
     @property
     def fsyncs(self) -> int:
@@ -123,6 +129,7 @@ def open_store(
             if not accept_loss:
                 raise
             has_lost = True
+        remove_leftovers(directory)
         rows = DiskRows(directory, durability, accept_loss)
         store = ReplicaStore(directory, rows, lock, genesis)
         if has_lost:

@@ -33,6 +33,15 @@ Body = tuple[object, ...]
 """What goes into a message's body."""
 
 
+class Chore(IntEnum):
+    """What a replica does in time anyway, and now if a client asks that may write as root."""
+
+    NONE = 0
+    REST = 1
+    BURY = 2
+    REWRITE = 3
+
+
 class Type(IntEnum):
     """The first byte of a payload."""
 
@@ -125,11 +134,13 @@ class Adopt(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StatusQuery:
-    """Asks for a replica's counters and settings."""
+    """Asks for a replica's counters and settings, and perhaps for a chore, which the reply then tells of."""
+
+    chore: Chore = Chore.NONE
 
     def pack(self, number: int) -> bytes:
         """The payload."""
-        return _pack(Type.STATUS, number, ())
+        return _pack(Type.STATUS, number, (int(self.chore),) if self.chore else ())
 
 
 class Vouch(NamedTuple):

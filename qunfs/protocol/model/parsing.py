@@ -34,6 +34,7 @@ from qunfs.protocol.model.messages import (
     AskTurns,
     Begin,
     BeginReply,
+    Chore,
     ClockQuestion,
     ClockReply,
     Culled,
@@ -280,8 +281,12 @@ def _adopt_untrusted(body: object) -> Adopt:
 
 
 def _status_untrusted(body: object) -> StatusQuery:
-    _fields_untrusted(body)
-    return StatusQuery()
+    if body == ():
+        return StatusQuery()
+    (chore,) = _fields_untrusted(body, int)
+    if not 0 < chore < len(Chore):
+        raise MalformedMessage("no such chore")
+    return StatusQuery(Chore(chore))
 
 
 def _vouch_untrusted(body: object) -> Vouch:

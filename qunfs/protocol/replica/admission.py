@@ -107,6 +107,11 @@ def may_list(rights: Rights | None) -> bool:
     return rights is not None and rights.squash is _NO_SQUASH and rights.uids[0] == 0 and rights.gids[0] == 0
 
 
+def may_hurry(rights: Rights | None) -> bool:
+    """Whether a client may have a replica do its chores now."""
+    return rights is not None and rights.read_write and may_list(rights)
+
+
 class Patience:
     """Finds the clients that waste so much work that their connections are best left unread for a while."""
 

@@ -33,6 +33,7 @@ from qunfs.protocol.model.messages import (
     AskTurns,
     Begin,
     BeginReply,
+    Chore,
     ClockQuestion,
     ClockReply,
     Culled,
@@ -70,6 +71,7 @@ from qunfs.protocol.replica.admission import (
     can_be_remembered,
     in_time,
     lease_refusal,
+    may_hurry,
     may_list,
     refusal,
 )
@@ -173,6 +175,8 @@ class Replica:
         """The same object, but kept afterwards too."""
         self.room = Room.ENOUGH
         """What the driver says of the disk."""
+        self.on_chore: Callable[[Chore], None] | None = None
+        """Tells the driver what to do soon."""
         self._told_short = False
         self._accepted_before = 0
         """How much had been accepted when the time was last marked."""
@@ -262,6 +266,8 @@ class Replica:
                 reply = self._roll(origin, message, now).pack(number)
             else:
                 assert isinstance(message, StatusQuery)
+                if message.chore and self.on_chore is not None and may_hurry(self._rights_of(origin)):
+                    self.on_chore(message.chore)
                 values = {**self.status(), **self._unsettled_for(origin), "wall_ns": wall_ns}
                 reply = StatusReply(values).pack(number)
             sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]

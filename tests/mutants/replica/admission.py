@@ -9,6 +9,7 @@ from tests.mutants.replica._arguments import Altered
 
 ADMISSION = "docs/protocol.md, smaller rules (rights, credentials and times)"
 LISTS = "docs/protocol.md, lists of objects"
+CHORES = "docs/protocol.md, chores"
 FLOODS = "docs/protocol.md, smaller rules"
 
 RULES = "tests/protocol/test_rules_server.py"
@@ -88,3 +89,11 @@ def macs_for_any_id() -> None:
 def floods_are_read() -> None:
     """Reading a flood takes a replica's time even if the answers are short."""
     returns(admission.Patience.try_with, None)
+
+
+@mutant(
+    "chores are for who may write as root", CHORES, "tests/protocol/test_chores.py::test_others_only_get_the_status"
+)
+def everybody_may_hurry() -> None:
+    """Any peer may have a replica rewrite its database again and again."""
+    returns(admission.may_hurry, True)

@@ -1,0 +1,48 @@
+"""Who may have a replica do its chores now."""
+
+from dataclasses import replace
+
+import pytest
+
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.messages import HEADER, Chore, StatusQuery, StatusReply, Type
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.replica.admission import Squash
+from qunfs.protocol.replica.state_machine import Origin
+from tests.protocol.test_object_list import CLIENT, RIGHTS, WALL_ORIGIN_NS, Scripted
+
+
+def chores_taken(chore, origin=CLIENT, **rights):
+    replica, taken = Scripted(liar=False).replicas[0], []
+    replica._rights = {1: replace(RIGHTS, **rights)}
+    replica.on_chore = taken.append
+    (send,) = replica.step(origin, StatusQuery(chore).pack(7), 0.0, WALL_ORIGIN_NS)
+    assert isinstance(parse_reply_untrusted(send.payload)[1], StatusReply)
+    return taken
+
+
+@pytest.mark.parametrize("chore", list(Chore))
+def test_who_may_write_as_root_is_heard(chore) -> None:
+    assert chores_taken(chore) == ([] if chore is Chore.NONE else [chore])
+
+
+@pytest.mark.parametrize(
+    "who",
+    [
+        {"read_write": False},
+        {"squash": Squash.ROOT},
+        {"uids": (1, 9)},
+        {"origin": Origin(True, 1, 1)},
+        {"origin": Origin(False, 99, 1)},
+    ],
+    ids=["a reader", "root squashed", "no user 0", "a server", "a stranger"],
+)
+def test_others_only_get_the_status(who) -> None:
+    assert not chores_taken(Chore.REWRITE, **who)
+
+
+@pytest.mark.parametrize("body", [(0,), (-1,), (len(Chore),), (True,), (1, 1), (b"",), 1])
+def test_an_unknown_chore_is_malformed(body) -> None:
+    with pytest.raises(MalformedMessage):
+        parse_to_server_untrusted(HEADER.pack(Type.STATUS, 7) + pack(body), 1)

@@ -1,0 +1,259 @@
+"""A database is written anew while it changes: nothing is lost, whatever cuts that short."""
+
+import errno
+import itertools
+import os
+import random
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from qunfs.protocol.model.errors import StorageError
+from qunfs.server import rewriting
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
+from qunfs.server.rewriting import FOLDER, NotRewritten, Rewrite
+from qunfs.server.store import open_store
+from tests.store.disks import disk, fill, fill_inodes
+from tests.store.test_disk_rows import killed_at
+from tests.store.test_killed_store import GENESIS, commit_one, number_of, open_small
+
+pytestmark = pytest.mark.pure  # steps are replaced, which compiled code does not see
+either_durability = pytest.mark.parametrize("durability", ["sync", "async"])
+
+
+def on_disk(directory: Path) -> int:
+    return (directory / "data.mdb").stat().st_blocks * 512
+
+
+def thinned(directory: Path, durability: str, count: int = 20_000, kept: int = 10) -> tuple[DiskRows, dict]:
+    """Rows of which most have been removed, and those that are left."""
+    rows = DiskRows(directory, durability, journal_bytes=64 << 10)
+    every = {b"%08d" % number: b"%d" % number * 100 for number in range(count)}
+    rows.apply(list(every.items()))
+    rows.apply([(key, None) for key in every if int(key) % kept])
+    return rows, {key: value for key, value in every.items() if not int(key) % kept}
+
+
+def finish(rewrite: Rewrite) -> None:
+    while not rewrite.step():
+        pass
+
+
+@either_durability
+def test_room_goes_back_to_the_disk(tmp_path, durability):
+    rows, left = thinned(tmp_path, durability)
+    before = on_disk(tmp_path)
+    finish(Rewrite(rows))
+    payload = sum(len(key) + len(value) for key, value in left.items())
+    assert rows.table.live_bytes() < 1.2 * payload
+    assert rows.table.allocated_bytes() == on_disk(tmp_path) < 2 * payload + RESERVE_BYTES < before / 2
+    assert rows.room() >= RESERVE_BYTES * 3 // 4
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["data.mdb", "journal", "lock.mdb"]
+    assert (tmp_path / "data.mdb").stat().st_mode & 0o777 == 0o600
+    assert dict(rows.scan(b"")) == left
+    rows.close()
+
+
+@either_durability
+@pytest.mark.parametrize("seed", range(3))
+def test_changes_between_the_slices_are_in_the_new_file(tmp_path, durability, seed):
+    chance = random.Random(seed)
+    rows, model = thinned(tmp_path, durability, 400, 2)
+    for _ in range(2):
+        rewrite, slices = Rewrite(rows, slice_rows=48), 0
+        while not rewrite.step():
+            slices += 1
+            values = (None, b"", chance.randbytes(10), chance.randbytes(9000))
+            changes = {b"%08d" % chance.randrange(420): chance.choice(values) for _ in range(8 if slices < 8 else 0)}
+            if slices < 12:
+                rows.apply(list(changes.items()))
+            model = {key: value for key, value in (model | changes).items() if value is not None}
+        assert slices > 8
+        assert dict(rows.scan(b"")) == model
+    rows.close()
+    rows = DiskRows(tmp_path, durability)
+    assert dict(rows.scan(b"")) == model
+    rows.close()
+
+
+@pytest.mark.parametrize("transactions", [1, 2])
+def test_a_reader_of_the_old_file_does_not_mislead_the_next_start(tmp_path, transactions):
+    """LMDB believes a lock file that is in use about which of the two roots is the newer."""
+    rows, left = thinned(tmp_path, "sync", 100)
+    program = "import lmdb, sys; held = lmdb.open(sys.argv[1], readonly=True); print(flush=True); sys.stdin.read()"
+    command = [sys.executable, "-c", program, tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
+        reader.stdout.readline()
+        finish(Rewrite(rows))
+        for number in range(transactions):
+            rows.apply([(b"new", b"%d" % number)])
+        rows.close()
+        rows = DiskRows(tmp_path, "sync")
+        assert dict(rows.scan(b"")) == left | {b"new": b"%d" % number}
+        rows.close()
+
+
+def commit_while_rewriting(directory: Path, durability: str, report=lambda _: None) -> None:
+    rows, store = open_small(directory, durability)
+    numbers = itertools.count(number_of(store) + 1)
+
+    def commit() -> None:
+        commit_one(store, number := next(numbers))
+        report(number)
+
+    store.checkpoint()
+    rewrite = Rewrite(rows, slice_rows=160)
+    commit()
+    rewrite._slice_rows = 8
+    rewrite.step()
+    rewrite._slice_rows = 1600
+    commit()
+    store.checkpoint()
+    commit()  # this one is only in the log when the files change places
+    finish(rewrite)
+    commit()
+    store.checkpoint()
+    rows.close()
+
+
+@either_durability
+def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
+    origin, data = tmp_path / "origin", tmp_path / "data"
+    rows, store = open_small(origin, "sync")
+    for number in range(1, 5):
+        commit_one(store, number)
+    rows.close()
+    point, was_killed, leftovers = 0, True, set()
+    while was_killed:
+        point += 1
+        shutil.copytree(origin, data)
+        was_killed, reported = killed_at(point, data, durability, commit_while_rewriting)
+        leftovers.add(tuple(sorted(path.name for path in (data / FOLDER).glob("*"))))
+        rewriting.remove_leftovers(data)
+        rows, store = open_small(data, durability)
+        assert number_of(store) - max(4, reported) in (0, 1)
+        commit_one(store, number_of(store) + 1)
+        store.checkpoint()
+        rows.close()
+        shutil.rmtree(data)
+    assert leftovers == {(), ("data.mdb", "lock.mdb"), ("lock.mdb",)}
+
+
+def test_a_start_removes_leftovers(tmp_path):
+    open_store(tmp_path, GENESIS).close()
+    LmdbRows(tmp_path / FOLDER, "sync").close()
+    open_store(tmp_path, GENESIS).close()
+    assert not (tmp_path / FOLDER).exists()
+
+
+@either_durability
+def test_the_new_file_is_on_the_disk_before_its_name_and_the_name_before_the_end(tmp_path, monkeypatch, durability):
+    rows, _ = thinned(tmp_path, durability, 100)
+    rewrite, steps = Rewrite(rows), []
+    for owner, name in ((LmdbRows, "_commit"), (LmdbRows, "sync"), (Path, "replace"), (rewriting, "sync_directory")):
+        real = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *all, name=name, real=real: (steps.append(name), real(*all))[1])
+    finish(rewrite)
+    assert steps[-4:] == ["sync", "replace", "replace", "sync_directory"]
+    rows.close()
+
+
+def broken(*_):
+    raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+
+def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
+    rows, left = thinned(tmp_path, "sync", 100)
+    monkeypatch.setattr(Path, "replace", broken)
+    with pytest.raises(NotRewritten, match="Input/output error"):
+        finish(Rewrite(rows))
+    rows.apply([(b"new", b"row")])
+    assert dict(rows.scan(b"")) == left | {b"new": b"row"}
+    assert not (tmp_path / FOLDER).exists()
+    rows.close()
+
+
+def test_nothing_is_acknowledged_once_the_name_may_not_last(tmp_path, monkeypatch):
+    rows, left = thinned(tmp_path, "sync", 100)
+    monkeypatch.setattr(rewriting, "sync_directory", broken)
+    with pytest.raises(StorageError):
+        finish(Rewrite(rows))
+    with pytest.raises(StorageError):
+        rows.append(b"record", 1)
+    rows.close()
+    rows = DiskRows(tmp_path, "sync")
+    assert dict(rows.scan(b"")) == left
+    rows.close()
+
+
+def test_another_database_in_the_place_of_a_moved_one_is_left_alone(tmp_path):
+    rows, _ = thinned(tmp_path / "data", "sync", 100)
+    (tmp_path / "data").rename(tmp_path / "aside")
+    DiskRows(tmp_path / "data", "sync").close()
+    other = (tmp_path / "data" / "data.mdb").stat()
+    with pytest.raises(NotRewritten, match="was moved"):
+        Rewrite(rows)
+    assert os.path.samestat(other, (tmp_path / "data" / "data.mdb").stat())
+    rows.close()
+
+
+@either_durability
+@pytest.mark.parametrize("use_up", [lambda small: fill(small / "filler"), fill_inodes], ids=["blocks", "inodes"])
+def test_a_disk_that_fills_before_any_step_loses_nothing(tmp_path, durability, use_up):
+    outcomes = []
+    for point in range(5):
+        with disk(tmp_path / str(point), "size=48m,nr_inodes=40") as small:
+            rows, left = thinned(small / "data", durability, 600, 2)
+            try:
+                if not point:
+                    use_up(small)
+                rewrite = Rewrite(rows, slice_rows=100)
+                for step in itertools.count(1):
+                    if step == point:
+                        use_up(small)
+                    if rewrite.step():
+                        break
+                outcomes.append("done")
+            except NotRewritten as error:
+                outcomes.append("free" in str(error))
+            assert not (small / "data" / FOLDER).exists()
+            rows.apply([(b"new", b"row")])
+            rows.close()
+            rows = DiskRows(small / "data", durability)
+            assert dict(rows.scan(b"")) == left | {b"new": b"row"}
+            rows.close()
+    assert outcomes == ([True, *["done"] * 4] if use_up is fill_inodes else [True] * 5)
+
+
+@either_durability
+def test_a_quota_that_the_disk_does_not_tell_of_loses_nothing(tmp_path, monkeypatch, durability):
+    plenty = shutil.disk_usage(tmp_path)._replace(free=1 << 40)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: plenty)
+    with disk(tmp_path / "disk", "size=64m") as small:
+        rows, left = thinned(small / "data", durability, kept=1)
+        rewrite = Rewrite(rows)
+        fill(small / "filler")
+        with pytest.raises(NotRewritten, match="free space"):
+            finish(rewrite)
+        assert dict(rows.scan(b"")) == left
+        assert not (small / "data" / FOLDER).exists()
+        rows.close()
+
+
+@either_durability
+def test_what_waits_in_the_log_has_blocks_in_the_new_file(tmp_path, durability):
+    with disk(tmp_path / "disk", "size=128m") as small:
+        rows = DiskRows(small / "data", durability)
+        rewrite = Rewrite(rows)
+        waiting = [(b"%d" % number, bytes(90_000)) for number in range(120)]
+        for number in range(len(waiting)):
+            assert rows.append(bytes(30_000), 4 * number)
+        finish(rewrite)
+        fill(small / "filler")
+        rows.apply(waiting)
+        assert rows.table.live_bytes() > RESERVE_BYTES
+        rows.close()
