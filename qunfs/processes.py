@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from qunfs import whereabouts
 from qunfs.paths import absolute, make_folder, open_log, read_small, write_draft
@@ -45,7 +45,7 @@ SERVE: Final = "qunfs.cli.main serve"
 """The module that runs a replica, and its first argument."""
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
-"""Replicas that this process started, kept so that they are reaped when they end."""
+"""Those that this process started, kept so that they are reaped when they end."""
 
 
 # Any process
@@ -120,6 +120,15 @@ def send_signal(pid: int, number: signal.Signals) -> None:
         raise LocalError(f"process {pid} belongs to another user; run this as that user or as root") from error
 
 
+def detached(command: Sequence[str], log: BinaryIO, stdin: BinaryIO | int = subprocess.DEVNULL) -> int:
+    """Start a program in a session of its own; its process number."""
+    child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/")
+    _children[child.pid] = child
+    while child.poll() is None and not arguments_of(child.pid):
+        time.sleep(0)  # the kernel says that a program has been started a moment before it shows its command line
+    return child.pid
+
+
 def tail_of(log: Path, start: int = 0) -> str:
     """The last line that a log got after byte ``start``; says so when there is none."""
     try:
@@ -189,14 +198,9 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     with _writing(cluster):
         output = open_log(log)
     with output:
-        child = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
-        )
-    _children[child.pid] = child
-    while child.poll() is None and not arguments_of(child.pid):
-        time.sleep(0)  # the kernel says that a program has been started a moment before it shows its command line
-    _enter(cluster, server, child.pid)
-    return child.pid
+        pid = detached(command, output)
+    _enter(cluster, server, pid)
+    return pid
 
 
 def start_and_wait(

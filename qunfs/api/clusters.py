@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Literal
 
 from qunfs.block_server.supervisor import require_running
-from qunfs.cli import starting, units
+from qunfs.cli import starting, units, upkeep_beside
 from qunfs.cluster import Cluster, load, taken
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
@@ -44,8 +44,11 @@ def start_cluster(
         log.warning("%s", starting.has_lost_data(loaded.directory, server))
     if loaded.replicates_contents:
         require_running(loaded, missing)
+    if (hindrance := upkeep_beside.start(loaded)) is not None:
+        log.warning("%s", hindrance)
 
 
 def stop_cluster(cluster: Cluster) -> None:
     """Stop this machine's replicas, and return when they are gone.  Raises LocalError."""
-    units.stop(as_cluster(cluster), range(cluster.n))
+    upkeep_beside.stop(as_cluster(cluster))
+    units.stop(cluster, range(cluster.n))

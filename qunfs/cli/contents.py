@@ -11,6 +11,7 @@ from qunfs.cli.enable_contents import enable
 from qunfs.cli.litter import litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.superuser import superuser_of
+from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -19,8 +20,6 @@ if TYPE_CHECKING:
     from qunfs.upkeep.survey import Survey
 
 EXIT_LEFT: Final = 4
-SAFE_GRACE_S: Final = 3600
-"""More than a root may come after its blocks, with clocks as far apart as they may be."""
 _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
@@ -34,7 +33,7 @@ Wait = Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long 
 def top() -> None:
     """Turn replicated contents on, and look after them.
 
-    Nothing here runs by itself: run gc daily and scrub weekly.  Mounts may go on working meanwhile.
+    "qunfs upkeep" runs gc and scrub by itself; these commands do it now.  Mounts may go on working meanwhile.
 
     \b
     Example:
@@ -51,7 +50,9 @@ app.command()(enable)
 @app.command()
 def gc(
     directory: ClusterDirectory,
-    grace: Annotated[str, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 24h, 7d.")] = "24h",
+    grace: Annotated[
+        str | None, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 7d; gc_grace by default.")
+    ] = None,
     nobody_writes: Annotated[
         bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
     ] = False,
@@ -73,15 +74,15 @@ def gc(
     Exit codes: 0 done, 4 done but for some servers, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import run
-    from qunfs.upkeep.collecting import collect
+    from qunfs.cli.contents_work import run_gc
 
-    seconds = _seconds(grace)
-    if seconds < SAFE_GRACE_S and not nobody_writes:
+    if grace is not None and _seconds(grace) < SAFE_GRACE_S and not nobody_writes:
         why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
         raise typer.BadParameter(why, param_hint="--grace")
     loaded, name = _replicated(directory, client, changes=True)
-    done = run(loaded, name, wait, lambda survey, _: collect(survey, seconds * 10**9, dry_run))
+    grace = loaded.times.text_of("gc_grace") if grace is None else grace
+    seconds = _seconds(grace)
+    done = run_gc(loaded, name, wait, seconds, dry_run)
     if as_json:
         reports.print_json(done, dry_run=dry_run, grace_s=seconds, litter=litter_objects(loaded, done.litter))
     else:
@@ -131,7 +132,7 @@ def scrub(
     else:
         reports.tell_litter(loaded, done.litter)
         reports.tell_scrubbed(done)
-    if done.short or done.lost or done.troubles():
+    if done.undone():
         raise typer.Exit(EXIT_LEFT)
 
 

@@ -16,11 +16,13 @@ from qunfs.cli.causes import cause_of, explanations
 from qunfs.cli.output import counted
 from qunfs.cli.screen import columns, tell
 from qunfs.cli.suspects import Suspect, hearsay
+from qunfs.cli.upkeep_health import complaints, date, jobs_on
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.upkeep import notices, presence, scrubbing
+from qunfs.upkeep import notices, presence, records, scrubbing
 from qunfs.upkeep.notices import Notice
+from qunfs.upkeep.schedule import Record
 
 
 class ContentsStatus:
@@ -32,6 +34,7 @@ class ContentsStatus:
         self._why: dict[int, str] = {}
         self._mounts: list[Notice] = []
         self._scrub: Notice | None = None
+        self._upkeep: dict[str, Record] = {}
         self._unread = {one.name for one in loaded.clients if one.rights == "rw"}
         trio.run(self._ask)
         self._mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))
@@ -61,6 +64,9 @@ class ContentsStatus:
             with suppress(OperationRefused):
                 if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE):
                     self._scrub = {**scrub, "suspects": presence.suspects_in(scrub, self._loaded.n)}
+                for job in jobs_on(self._loaded):
+                    if (record := await records.read(registers, job)) and record.at:
+                        self._upkeep[job] = record
 
     async def _read_mounts(self, registers: Registers, name: str) -> None:
         with suppress(OperationRefused):
@@ -82,6 +88,7 @@ class ContentsStatus:
                 {"client": c.name, "bytes": self._use(c), "quota": c.quota_bytes} for c in self._loaded.clients
             ],
             "scrub": self._scrub,
+            "upkeep": {job: record._asdict() for job, record in self._upkeep.items()},
         }
         return {"contents": contents, "other_mounts": self._mounts, "other_mounts_complete": not self._unread}
 
@@ -122,12 +129,16 @@ class ContentsStatus:
             if (use := self._use(client)) or quota:
                 tell(f"{client.name} stores about {size(use)}{quota}")
         tell(_scrub_line(self._scrub) if self._scrub else f"no scrub is known; run: qunfs contents scrub {where}")
+        if (gc := self._upkeep.get("gc")) and gc.has_run:
+            tell(f"last gc, {date(gc.since)}")
+        for line in complaints(self._loaded, self._upkeep):
+            tell(line)
 
     def tell_of_mounts(self) -> None:
         """For people."""
         for mount in self._mounts:
             about = (
-                f"qunfs {mount['version']}, since {_date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
+                f"qunfs {mount['version']}, since {date(mount['since'])}, {counted(mount['open_files'], 'open file')}"
             )
             doing = f"waited: {mount['waiting']}" if mount["waiting"] else "worked"
             tell(f"{_name_of(mount)}, {about}: {max(0, time.time() - mount['at']):.0f} s ago it {doing}")
@@ -146,11 +157,7 @@ def _name_of(mount: Notice) -> str:
 
 def _scrub_line(scrub: Notice) -> str:
     return (
-        f"last {'quick ' * scrub['quick']}scrub, {_date(scrub['at'])} by {scrub['client']}: "
+        f"last {'quick ' * scrub['quick']}scrub, {date(scrub['at'])} by {scrub['client']}: "
         f"{counted(scrub['blocks'], 'block')}, {scrub['short']} with too few copies, "
         f"{counted(scrub['lost_files'], 'file')} lost"
     )
-
-
-def _date(seconds: int) -> str:
-    return time.strftime("%Y-%m-%d %H:%M", time.localtime(min(seconds, time.time())))

@@ -21,7 +21,8 @@ from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
-from qunfs.upkeep import notices, scrubbing
+from qunfs.upkeep import notices, records, scrubbing
+from qunfs.upkeep.collecting import Collected, collect
 from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.presence import suspects_to_tell
@@ -111,15 +112,38 @@ def run_scrub(
     """Like :func:`run`, for a scrub."""
 
     async def work(survey: Survey, _: MetadataService) -> scrubbing.Scrubbed:
+        began = time.time()
         done = await scrubbing.Scrub(survey, quick=quick, dry_run=dry_run).run()
         if not dry_run:
-            await _post_scrub(survey.holders.blocks, client, done, quick)
+            await post_scrub(survey.holders.blocks, client, done, quick)
+        if not (dry_run or quick or done.undone()):
+            await _note_success(loaded, client, "scrub", began)
         return done
 
     return run(loaded, client, wait, work, source)
 
 
-async def _post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
+def run_gc(loaded: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> Collected:
+    """Like :func:`run`, for a collection."""
+
+    async def work(survey: Survey, _: MetadataService) -> Collected:
+        began = time.time()
+        done = await collect(survey, grace_s * 10**9, dry_run)
+        if not (dry_run or done.undone()):
+            await _note_success(loaded, client, "gc", began)
+        return done
+
+    return run(loaded, client, wait, work)
+
+
+async def _note_success(loaded: Cluster, client: str, job: str, began: float) -> None:
+    """A run by hand counts like any other.  If this fails, the next one only comes sooner."""
+    with trio.move_on_after(_POST_S), suppress(QunfsError):
+        async with open_registers(loaded, client=client) as registers:
+            await records.note_end(registers, job, client, began)
+
+
+async def post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
     """Leave the outcome where status finds it."""
     findings, now = blocks.findings(), time.time_ns()
     for held in done.servers:

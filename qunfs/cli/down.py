@@ -9,8 +9,9 @@ from qunfs.cli.output import counted, say
 def down(directory: ClusterDirectory) -> None:
     """Stop a cluster's replicas.
 
-    It stops those of this machine and returns when they are gone.  Each gets SIGTERM and ten seconds to finish,
-    then SIGKILL.  Mounts stay; their operations wait for the replicas.  Those with units are stopped by systemd.
+    It stops those of this machine, and the upkeep that "up" has started, and returns when they are gone.  Each replica
+    gets SIGTERM and ten seconds to finish, then SIGKILL.  Mounts stay; their operations wait for the replicas.  Those
+    with units are stopped by systemd.
 
     It finds them after DIR has been moved.  A copy of DIR stops nothing of the original.
 
@@ -21,9 +22,10 @@ def down(directory: ClusterDirectory) -> None:
     Exit codes: 0 none runs any more, 1 one could not be stopped, 2 wrong usage.
     """
     from qunfs import cluster, mounts
-    from qunfs.cli import units
+    from qunfs.cli import units, upkeep_beside
 
     loaded = cluster.load(directory)
+    upkeep_beside.stop(loaded)
     stopped = units.stop(loaded, range(loaded.n))
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))

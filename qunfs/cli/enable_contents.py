@@ -33,6 +33,7 @@ def enable(
     from qunfs import mounts
     from qunfs.block_server.supervisor import require_running
     from qunfs.cli.members import require_newest, take_over, tell_others
+    from qunfs.cli.starting import start_upkeep
     from qunfs.cluster import changing
 
     require_newest(directory)
@@ -41,6 +42,8 @@ def enable(
     tell_of_contents(loaded)
     running = take_over(loaded)
     require_running(loaded, running)
+    if running:
+        start_upkeep(loaded)
     tell_others(loaded, running)
     say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
     for record in mounts.records(loaded):

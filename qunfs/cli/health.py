@@ -4,6 +4,7 @@ import json
 import os
 import traceback
 from collections.abc import Iterator
+from contextlib import suppress
 from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
@@ -12,7 +13,7 @@ import trio
 
 from qunfs import cluster, mounts
 from qunfs.blocks.placing import copies
-from qunfs.cli import links
+from qunfs.cli import links, upkeep_health
 from qunfs.cli.asking import ask_all
 from qunfs.cli.disks import is_full
 from qunfs.cli.learners import STARTING, is_learning, is_starting
@@ -24,11 +25,14 @@ from qunfs.cli.screen import plain
 from qunfs.cli.suspects import suspects
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.client import open_client
+from qunfs.driver.registers import open_registers
 from qunfs.exception_groups import main_error
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.system_errors import is_expected
+from qunfs.upkeep import records
+from qunfs.upkeep.schedule import Record
 
 
 class Health(IntEnum):
@@ -78,11 +82,13 @@ class _Check:
         self._loaded, self._client, self._seconds = loaded, client, seconds
         self._failure: str | None = None
         self._block_faults: dict[int, str] = {}
+        self._upkeep: dict[str, Record] = {}
 
     async def run(self) -> Verdict:
         async with trio.open_nursery() as nursery:
             if self._loaded.replicates_contents:
                 nursery.start_soon(self._try_blocks)
+                nursery.start_soon(self._read_upkeep)
             rows, liars = await self._try_replicas()
         problems = tuple(self._problems(rows, liars))
         if failure := self._failure or self._what_cannot_be_written(rows):
@@ -94,6 +100,13 @@ class _Check:
 
     async def _try_blocks(self) -> None:
         self._block_faults = await probe_blocks(self._loaded, self._client, self._seconds)
+
+    async def _read_upkeep(self) -> None:
+        """Whatever keeps this from being read shows as another problem."""
+        async with open_registers(self._loaded, client=self._client.name) as registers:
+            with trio.move_on_after(self._seconds), suppress(QunfsError):
+                for job in upkeep_health.jobs_on(self._loaded):
+                    self._upkeep[job] = await records.current(registers, job, self._client.name)
 
     async def _try_replicas(self) -> tuple[list[Row], set[int]]:
         """How the replicas are, and which are proven to lie."""
@@ -134,3 +147,5 @@ class _Check:
         yield from links.complaints(rows)
         yield from (f"block server {server}: {fault}" for server, fault in self._block_faults.items())
         yield from (f"server {server}: proven to lie" for server in sorted(liars))
+        up_s = sorted(row.get("uptime_s") or 0 for row in rows)[len(rows) // 2]
+        yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s)

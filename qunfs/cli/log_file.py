@@ -58,7 +58,9 @@ class _LogFile:
 
 @cache
 def _own() -> _LogFile | None:
-    found = re.fullmatch(r"((.*)/log/(?:server|mount)-[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL)
+    found = re.fullmatch(
+        r"((.*)/log/(?:server-|mount-|upkeep)[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL
+    )
     return _LogFile(Path(found[1])) if found and Path(found[2], "cluster.toml").exists() else None
 
 

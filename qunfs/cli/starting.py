@@ -56,6 +56,14 @@ def start(
     return lost
 
 
+def start_upkeep(loaded: "Cluster", metrics: str | None = None) -> None:
+    """Have gc and scrub run beside this machine's replicas, or say why they will not."""
+    from qunfs.cli import upkeep_beside
+
+    if (hindrance := upkeep_beside.start(loaded, metrics)) is not None:
+        say(hindrance)
+
+
 def has_lost_data(directory: Path, server: int) -> str:
     """What to say of a replica that :func:`start` returns."""
     return (

@@ -9,7 +9,7 @@ import typer
 
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 from qunfs.cli.output import Status, counted, say
-from qunfs.cli.starting import has_lost_data, of_this_machine, start
+from qunfs.cli.starting import has_lost_data, of_this_machine, start, start_upkeep
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -29,6 +29,9 @@ def up(
     It starts those whose directory DIR/servers/I this machine has, which are all unless the cluster is on several
     machines, and returns when each one listens.  Replicas that run are left alone, so it also brings back those that
     died.  Their logs are in DIR/log.  With --metrics, replica I of those that it starts takes PORT+I.
+
+    With replicated contents it also starts "qunfs upkeep", if this machine has a client that may act for root.  Its
+    metrics are on the port after the last replica's.
 
     A replica whose data is gone learns it from the others.  It is not started while too many others do the same.
 
@@ -84,7 +87,10 @@ def up(
     if running or len(here) < loaded.n:  # those just started have this machine's clock
         _tell_of_clocks(loaded)
     if loaded.replicates_contents:
-        _await_blocks(loaded, [server for server in here if server not in older])
+        try:
+            _await_blocks(loaded, [server for server in here if server not in older])
+        finally:
+            start_upkeep(loaded, metrics)
 
 
 def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:

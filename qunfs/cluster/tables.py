@@ -129,7 +129,7 @@ class Table:
         return value.strip()
 
     def seconds(self, field: str) -> float:
-        seconds = seconds_of(self._fields.get(field))
+        seconds = seconds_of(self._fields.get(field), field)
         if seconds is None:
             raise self.error(field, TIME_RULE)
         return seconds

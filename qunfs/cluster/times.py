@@ -1,5 +1,6 @@
 """After how long a cluster gives room back, and how often it looks after replicated contents."""
 
+import math
 import re
 from dataclasses import dataclass, fields, replace
 from typing import Final
@@ -10,6 +11,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 _UNITS_S: Final = {"d": 86400, "h": 3600, "m": 60, "s": 1}
 _LONGEST_S: Final = 3650 * _UNITS_S["d"]
 TIME_RULE: Final = 'a whole number and a unit, from "1s" to "3650d", such as "90m" or "24h"'
+_MAY_BE_OFF: Final = ("gc_every", "scrub_every")
 SAFE_GRACE_S: Final = 3600
 """More than a root may come after its blocks, with clocks as far apart as they may be."""
 
@@ -44,8 +46,10 @@ DEFAULT_TIMES: Final = Times()
 TIME_KEYS: Final = tuple(field.name.removesuffix("_s") for field in fields(Times))
 
 
-def seconds_of(text: object) -> float | None:
-    """What a time like ``90m`` says; None when it is not by :data:`TIME_RULE`."""
+def seconds_of(text: object, key: str = "") -> float | None:
+    """What a time like ``90m`` says; None when it is not by :data:`TIME_RULE`.  A period that is "off" is infinite."""
+    if text == "off" and key in _MAY_BE_OFF:
+        return math.inf
     found = re.fullmatch(r"([0-9]{1,9}) ?([dhms])", text.strip().lower()) if isinstance(text, str) else None
     seconds = int(found[1]) * _UNITS_S[found[2]] if found else 0
     return float(seconds) if 1 <= seconds <= _LONGEST_S else None
@@ -53,6 +57,8 @@ def seconds_of(text: object) -> float | None:
 
 def time_text(seconds: float) -> str:
     """A time in the largest unit that gives a whole number."""
+    if math.isinf(seconds):
+        return "off"
     return next(
         (f"{seconds // size:.0f}{unit}" for unit, size in _UNITS_S.items() if not seconds % size), f"{seconds}s"
     )
@@ -68,7 +74,7 @@ def parse_times(text: str) -> Times:
             raise LocalError(f"--times: {name!r} is no time of a cluster; give NAME=TIME for {', '.join(TIME_KEYS)}")
         if f"{key}_s" in given:
             raise LocalError(f"--times: {key} is given twice; give it once")
-        if (seconds := seconds_of(value)) is None:
+        if (seconds := seconds_of(value, key)) is None:
             raise LocalError(f"--times: {key} must be {TIME_RULE} (it is {value!r})")
         given[f"{key}_s"] = seconds
     return replace(DEFAULT_TIMES, **given)
@@ -77,5 +83,5 @@ def parse_times(text: str) -> Times:
 def check_times(times: Times) -> None:
     """Raises LocalError for times that no file can hold."""
     for key in TIME_KEYS:
-        if seconds_of(times.text_of(key)) is None:
+        if seconds_of(times.text_of(key), key) is None:
             raise LocalError(f"{key}_s must be a whole number from 1 to {_LONGEST_S} (it is {times.text_of(key)})")

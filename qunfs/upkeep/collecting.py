@@ -15,6 +15,7 @@ from qunfs.blocks.messages import Listed
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.upkeep.holders import left_out_lines
 from qunfs.upkeep.survey import Survey
 
 _WHENEVER: Final = 1 << 62
@@ -42,6 +43,10 @@ class Collected:
     servers: list[Swept]
     left_out: dict[int, str] = field(default_factory=dict)
     litter: dict[int, int] = field(default_factory=dict)
+
+    def undone(self) -> str:
+        """What is left for the operator; empty if nothing."""
+        return "; ".join(left_out_lines(self.left_out))
 
 
 async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:

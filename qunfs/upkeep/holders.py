@@ -1,7 +1,7 @@
 """All block servers asked at once, doing without those that fail."""
 
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -26,6 +26,11 @@ class Copies:
     name: bytes
     servers: set[int] = field(default_factory=set)
     sealed: bytes | memoryview | None = None
+
+
+def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
+    """For people."""
+    return [f"block server {server} was left out: {why}" for server, why in sorted(reasons.items())]
 
 
 class Holders:

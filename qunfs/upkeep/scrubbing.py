@@ -10,7 +10,7 @@ from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX
 from qunfs.blocks.sealing import Damaged
 from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind, Report
-from qunfs.upkeep.holders import READ_TOGETHER, Copies
+from qunfs.upkeep.holders import READ_TOGETHER, Copies, left_out_lines
 from qunfs.upkeep.survey import Survey
 
 WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
@@ -53,6 +53,12 @@ class Scrubbed:
     def troubles(self) -> dict[int, str]:
         """By server, why it may lack copies."""
         return {held.server: held.trouble for held in self.servers if held.trouble} | self.left_out
+
+    def undone(self) -> str:
+        """What is left for the operator; empty if nothing."""
+        lost = [f"{len(self.lost)} files cannot be read in full, such as {path}" for _, path in self.lost[:1]]
+        short = [f"{self.short} blocks have too few copies"] * bool(self.short)
+        return "; ".join([*lost, *short, *left_out_lines(self.troubles())])
 
 
 class Scrub:
@@ -172,7 +178,7 @@ class Scrub:
 def add_to_report(report: Report, done: Scrubbed) -> None:
     """Say it in the terms of a check."""
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
-    report.notes += [f"block server {server} was left out: {why}" for server, why in sorted(done.troubles().items())]
+    report.notes += left_out_lines(done.troubles())
     for obj, path in done.lost:
         report.faults.append(Fault(Kind.LOST_BLOCKS, obj, text="restore it or remove it", path=path))
     if done.mended:

@@ -13,9 +13,10 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     run("qunfs nfs c --client client-2 >c/log/nfs.log 2>&1 &")
     eventually(lambda: run("ls c/run").count(".json") == 3)
     pids = run(r"cat c/run/*.pid; ls c/run | sed -n 's/mount-\(.*\).json/\1/p'").split()
-    assert len(pids) == 4
+    assert len(pids) == 5
+    eventually(lambda: "upkeep runs" in run("cat c/log/upkeep.log"))
     run(f"kill -USR1 {' '.join(pids)}")
-    eventually(lambda: run("cat c/log/*").count("end of process") == 4)
+    eventually(lambda: run("cat c/log/*").count("end of process") == 5)
     assert "in BlockService.step" in run("cat c/log/server-0.log")
     for log in ("mount-mnt", "nfs"):
         assert "task qunfs.cli.client_process.stop_on_signals" in run(f"cat c/log/{log}.log")

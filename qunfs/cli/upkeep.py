@@ -1,0 +1,28 @@
+"""``qunfs upkeep``: run gc and scrub whenever they are due."""
+
+from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
+
+
+def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: MetricsAddress = None) -> None:
+    """Collect garbage and scrub, whenever that is due.
+
+    It stays in the foreground until SIGTERM or Ctrl-C.  "up" and the files of "deploy" start it for you.  It needs a
+    client that may act for root, and works at a low priority.  Several machines may run it.
+
+    The table [times] of cluster.toml says how often: gc_every and scrub_every, which may be "off".
+
+    \b
+    Example:
+      qunfs upkeep c
+
+    Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.cli.superuser import superuser_of
+    from qunfs.cli.upkeep_process import keep
+    from qunfs.upkeep.schedule import keeper_here
+
+    loaded = cluster.load(directory)
+    name = superuser_of(loaded, client or keeper_here(loaded), changes=True).name
+    loaded.client_tls(name)
+    keep(loaded, name, metrics)

@@ -1,0 +1,27 @@
+"""The metrics of gc and scrub."""
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+
+from prometheus_client import Metric
+
+from qunfs.cluster import Cluster
+from qunfs.metrics import address, page
+from qunfs.upkeep.schedule import Record
+
+
+def serve(cluster: Cluster, where: str, jobs: Callable[[], Mapping[str, tuple[Record, float, bool]]]) -> None:
+    """``jobs`` gives each one's record, its period, and whether this machine fails to get at it."""
+    make = page.Families("qunfs_upkeep", cluster.identity)
+
+    def collect() -> Iterator[Metric]:
+        failing, late, ended, took = {}, {}, {}, {}
+        for job, (record, every_s, is_stuck) in jobs().items():
+            failing[job], late[job] = is_stuck or record.failures > 0, time.time() > record.late(every_s)
+            ended[job], took[job] = record.since * record.has_run, record.took_s
+        yield make.by("task", "failing", "1 if the last run failed or left something undone.", failing)
+        yield make.by("task", "late", "1 if no run has ended well for three periods.", late)
+        yield make.by("task", "last_success_seconds", "When a run last ended well, on any machine; else 0.", ended)
+        yield make.by("task", "duration_seconds", "How long the last run took.", took)
+
+    page.serve(*address.parse(where), collect)

@@ -1,0 +1,68 @@
+"""When gc and scrub are due, and when they count as late.  All machines go by one record of each."""
+
+import math
+from typing import Final, NamedTuple
+
+from qunfs.cluster import Client, Cluster
+
+JOBS: Final = ("gc", "scrub")
+_MINUTE_S: Final = 60.0
+_LATE_PERIODS: Final = 3
+
+
+class Record(NamedTuple):
+    """Of one job.  Times are seconds since the epoch."""
+
+    since: int
+    """When the present period began: at the end of the last good run, or when somebody first looked."""
+    at: int = 0
+    """When this was written."""
+    has_run: bool = False
+    took_s: int = 0
+    failures: int = 0
+    """In a row."""
+    trouble: str = ""
+    """Why the last run failed, or what it left undone."""
+    runner: str = ""
+    """Who is at it.  That one writes the record anew meanwhile."""
+
+    def due(self, every_s: float) -> float:
+        """When the next run is to begin."""
+        if self.runner:
+            return self.at + _LATE_PERIODS * minute_or(every_s)
+        if self.failures:
+            return self.at + min(every_s, max(_MINUTE_S, 4 * self.took_s) * 2.0 ** min(self.failures - 1, 32))
+        return self.since + every_s
+
+    def late(self, every_s: float) -> float:
+        """From when on it is a fault that no run has ended well."""
+        return self.since + _LATE_PERIODS * (every_s + self.took_s)
+
+    def after(self, began: float, now: float, trouble: str) -> "Record":
+        """When a run has ended."""
+        ended, took_s = math.ceil(now), math.ceil(now - began)
+        if trouble:
+            return self._replace(at=ended, took_s=took_s, failures=self.failures + 1, trouble=trouble, runner="")
+        return Record(ended, ended, has_run=True, took_s=took_s)
+
+
+def period_s(cluster: Cluster, job: str) -> float:
+    """Infinite if the job is turned off, or has nothing to look after."""
+    every_s = cluster.times.gc_every_s if job == "gc" else cluster.times.scrub_every_s
+    return every_s if cluster.replicates_contents else math.inf
+
+
+def minute_or(every_s: float) -> float:
+    """A short while, also where periods are seconds."""
+    return min(_MINUTE_S, every_s)
+
+
+def may_keep(client: Client) -> bool:
+    """Whether a client may write, and act for root.  It could remove all files anyway, so its word on runs counts."""
+    return client.rights == "rw" and client.squash == "none" and client.uids[0] == client.gids[0] == 0
+
+
+def keeper_here(cluster: Cluster) -> str | None:
+    """The first client that may do the jobs and has its keys on this machine."""
+    here = (one.name for one in cluster.clients if may_keep(one) and cluster.client_directory(one.name).is_dir())
+    return next(here, None)
