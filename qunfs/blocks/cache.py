@@ -15,6 +15,9 @@ DISK_BYTES: Final = 1024 * 1024 * 1024
 _LOOK_BYTES: Final = 4 * 1024 * 1024
 _CHARGED_MIN: Final = 4096
 """What a smaller block counts as, which bounds the memory for names."""
+PLACES_MIN: Final = 16_384
+_BYTES_PER_PLACE: Final = 64 * 1024
+"""A larger file has more places.  They take memory, and nobody says which blocks are of removed files."""
 
 
 def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
@@ -72,6 +75,8 @@ class Ring:
         start = self._head if room <= left else self._head + left
         self._head = start + room
         while self._places and next(iter(self._places.values()))[0] < self._head - self._capacity:
+            self._places.popitem(last=False)
+        if len(self._places) >= max(PLACES_MIN, self._capacity // _BYTES_PER_PLACE):
             self._places.popitem(last=False)
         with contextlib.suppress(OSError):  # a full disk costs speed and nothing else
             if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):

@@ -137,6 +137,12 @@ class Holder(Client):
         elif obj not in self.sender.spared:
             action()
 
+    def removed(self, obj: int) -> None:
+        if obj in self.backlog.last_of:  # its histories are still to come
+            self.afterwards(obj, lambda: self.removed(obj))
+        else:
+            super().removed(obj)
+
     def cancel(self, ticket: int, now: float) -> None:
         request = self._sent.pop(ticket, None)
         for waiting in self._held_back:

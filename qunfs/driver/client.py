@@ -65,6 +65,10 @@ class QuClient(Driver[Client]):
         answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
         return answer
 
+    def removed(self, obj: int) -> None:
+        """An object is no more, so that its histories need not be kept."""
+        self._client.removed(obj)
+
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and tell the observers how it went."""
         client, began, before = self._client, time.monotonic(), self._answered_locally()

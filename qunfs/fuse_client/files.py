@@ -187,6 +187,12 @@ class Files:
         """Files that have grown without the kernel, until it is told of their attributes."""
         self.kernel_sizes: Final = KernelSizes()
         self._atimes: OrderedDict[int, int] = OrderedDict()
+        self.on_gone: Final[list[Callable[[int], object]]] = [
+            self.forget_atime,
+            self.kernel_sizes.forget,
+            self.longer.discard,
+        ]
+        """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""
 
@@ -214,7 +220,7 @@ class Files:
             self._open.pop(file.object, None)
             file.drop_descriptor()
             if file.removed:
-                self._atimes.pop(file.object, None)
+                self._forget(file.object)
 
     @contextmanager
     def using(self, obj: int) -> Iterator[OpenFile]:
@@ -326,7 +332,7 @@ class Files:
         self.cache.forget(obj)
         file = self._open.get(obj)
         if file is None:
-            self._atimes.pop(obj, None)
+            self._forget(obj)
             self._dispose(obj, self._contents.discard)
             return
         if not file.removed:
@@ -344,6 +350,10 @@ class Files:
             file.loaded = file.removed = True
         file.doubted = False
         self.detach(obj)
+
+    def _forget(self, obj: int) -> None:
+        for forget in self.on_gone:
+            forget(obj)
 
     def detach(self, obj: int) -> None:
         """Remove the contents of a removed file that is still open."""
@@ -372,7 +382,8 @@ class Files:
 
     def forget_directory(self, obj: int) -> None:
         """The kernel has dropped an inode."""
-        self._directories.pop(obj, None)
+        if self._directories.pop(obj, None) is not None:
+            self._forget(obj)
 
     def removed_elsewhere(self, file: OpenFile) -> None:
         """The service does not know an open file any more."""

@@ -58,6 +58,9 @@ class KernelSizes:
             if told.earlier:
                 told.earlier = tuple(max(size, end) for size in told.earlier)
 
+    def forget(self, obj: int) -> None:
+        self._told.pop(obj, None)
+
     def certain(self, obj: int, size: int) -> None:
         """The kernel has this size, or has asked for it in a truncation."""
         remember(self._told, obj, _Told(size), SIZES_MAX)

@@ -17,7 +17,7 @@ Answers of such updates that overtake each other wait, and nothing is told of th
 """
 
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count
@@ -27,6 +27,9 @@ from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536
 """Names remembered; about 20 MiB.  As many as objects whose attributes are: the kernel wants both."""
+
+REMOVED_MAX: Final = 1024
+"""Names among them that were removed: a lock file's is soon asked for again, but most never are."""
 
 DIRECTORIES_MAX: Final = 4096
 """Directories that something may be known of; about 2 MiB.  Of the others only hints are kept."""
@@ -101,6 +104,7 @@ class NameCache:
         self._lifetime_s = lifetime_s
         self._now = now
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
+        self._removed: deque[tuple[int, bytes]] = deque()
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._updating: dict[int, int] = {}
         self._epochs = count(_HINT + 1)
@@ -285,8 +289,13 @@ class NameCache:
 
     def _bind(self, directory: int, name: bytes, obj: int, epoch: int) -> None:
         key, bound = (directory, name), self._bound
+        is_removal = obj == ABSENT and self.hint(directory, name)
         bound[key] = (obj, epoch)
         bound.move_to_end(key)
+        if is_removal:
+            self._removed.append(key)
+            if len(self._removed) > REMOVED_MAX and self.hint(*(oldest := self._removed.popleft())) == ABSENT:
+                del bound[oldest]
         if len(bound) > self._capacity:
             (loser, _), (lost, its_epoch) = bound.popitem(last=False)
             known = self._directories.get(loser)

@@ -48,6 +48,7 @@ class Roots:
         self._paged: OrderedDict[int, Version] = OrderedDict()
         """The version of which the kernel has pages, where it is certain that it has no others."""
         self._commits: OrderedDict[int, int] = OrderedDict()
+        files.on_gone.extend([lambda obj: self._paged.pop(obj, None), lambda obj: self._commits.pop(obj, None)])
 
     def draft_of(self, file: OpenFile) -> Draft:
         """Of a replicated file.  Local contents that are still open have been truncated away."""

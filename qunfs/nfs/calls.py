@@ -31,6 +31,8 @@ _RESIDUE_BITS: Final = 32
 """Random bits that pick a preferred quorum: enough to be uniform modulo any number of servers."""
 
 _BLOCK_BYTES: Final = 512
+_NLINK: Final = 2
+"""Its place in an attribute row."""
 
 _ARGUMENT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max
 _GROUPS_MAX: Final = DEFAULT_LIMITS.groups_max
@@ -63,6 +65,10 @@ class Reply:
             if number == obj:
                 return fattr3_of(obj, row)
         return None
+
+    def removed(self) -> list[int]:
+        """The objects that have lost their last name."""
+        return [obj for obj, _, row in self._nodes if not ATTRIBUTES.unpack_from(row)[_NLINK]]
 
     def wcc(self, obj: int) -> wcc_data:
         """Weak cache consistency data of an object."""
@@ -135,6 +141,8 @@ class Procedures:
         """``spreads``: whether wide directories below the root give their subdirectories other preferred quorums."""
         self._spreads = spreads
         self._core, self._n, self._randbits = core, n, randbits
+        self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
+        """Tells a core that caches something of objects."""
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
         self._receipt: tuple[bytes, int] | None = None
@@ -217,9 +225,12 @@ class Procedures:
             return Reply(error.status)
         call = Call(method, named, packed, cred, home=home, fresh=frozenset(fresh), time=time)
         try:
-            return parse_answer(await self._core.update(call))
+            reply = parse_answer(await self._core.update(call))
         except NoRoom:
             return await self._unless_done(cred, home, Reply(nfsstat3.NFS3ERR_NOSPC))
+        for obj in reply.removed():
+            self._removed(obj)
+        return reply
 
 
 def query_call(cred: Credentials, method: str, obj: int, argument: object = None, *, large: bool = False) -> Call:

@@ -42,6 +42,9 @@ class ReplicatedQu:
     def round_trips(self) -> int:
         return self.client.rpc.counters["round_trips"]
 
+    def removed(self, obj: int) -> None:
+        self.client.removed(obj)
+
     async def query(self, *calls: Call) -> list[Answer]:
         await trio.lowlevel.checkpoint()
         self.calls.append(("query", calls))

@@ -1,7 +1,7 @@
 """The object history sets a client holds (paper section 3.5, "cached object history set")."""
 
-from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Final
 
 from qunfs.protocol.client.server_choice import Trust
@@ -11,8 +11,10 @@ from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
-OBJECTS_KEPT: Final = 65_536
+OBJECTS_KEPT: Final = 16_384
 """Objects remembered per client, those last shown; forgetting one costs a round trip at its next update."""
+REMOVED_KEPT: Final = 256
+"""Removed objects among them: the update that removed one may still have to be shown for its directory."""
 
 Vectors = Mapping[int, bytes]
 """By server, what came behind the body of its reply: the MACs for all servers of one history after the other."""
@@ -61,6 +63,7 @@ class HistoryCache:
         self.changes = 0
         """How often what is held has changed."""
         self._objects: OrderedDict[int, list[Held]] = OrderedDict()
+        self._removed: deque[int] = deque()
 
     def of(self, obj: int) -> Sequence[Held]:
         """What is held of an object; no server is in two of them."""
@@ -130,6 +133,14 @@ class HistoryCache:
         self.changes += 1
         if obj in self._objects:
             self._objects[obj] = _without(self._objects[obj], 1 << server)
+
+    def removed(self, obj: int, in_use: Container[int]) -> None:
+        """An object is no more.  Drop one that was removed long before, unless an operation is using it."""
+        self._removed.append(obj)
+        if len(self._removed) > REMOVED_KEPT:
+            oldest = self._removed.popleft()
+            if oldest not in in_use and self._objects.pop(oldest, None) is not None:
+                self.changes += 1
 
     def clear(self) -> None:
         """Drop everything."""

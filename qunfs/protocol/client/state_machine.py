@@ -166,6 +166,10 @@ class Client:
                 self._end(group)
             self._settle()
 
+    def removed(self, obj: int) -> None:
+        """An object is no more, so that its histories need not be kept."""
+        self._context.cache.removed(obj, self._queues)
+
     def connected(self, server: int, now: float) -> None:
         """A connection to a server is up."""
         self._now = now
