@@ -3,15 +3,15 @@
 Only written bytes are kept, so they can be laid over any later version just as well.
 """
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks import tree
+from qunfs.blocks import pieces, tree
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.vault import Batch, Vault
+from qunfs.blocks.patch import Patch, layered, ranges, write
+from qunfs.blocks.vault import Batch, Vault, without_zeros
 
 _FETCHED_TOGETHER: Final = 32
 _RANGE_BYTES: Final = 128
@@ -23,46 +23,6 @@ class Version(NamedTuple):
 
     root: bytes = b""
     size: int = 0
-
-
-class Patch:
-    """What was written into one block: ranges in order, none of which overlap."""
-
-    __slots__ = ("_parts", "_starts")
-
-    def __init__(self) -> None:
-        self._starts: list[int] = []
-        self._parts: list[bytes] = []
-
-    def write(self, start: int, data: bytes) -> None:
-        end = start + len(data)
-        first, last = bisect_left(self._starts, start), bisect_left(self._starts, end)
-        starts, parts = [start], [data]
-        if last and (tail := self._parts[last - 1][end - self._starts[last - 1] :]):
-            starts.append(end)
-            parts.append(tail)
-        if first:
-            self._parts[first - 1] = self._parts[first - 1][: start - self._starts[first - 1]]
-        self._starts[first:last], self._parts[first:last] = starts, parts
-
-    def covers(self, start: int, end: int) -> bool:
-        """Whether nothing of the old block shows in a range."""
-        return sum(len(part) for _, part in self._within(start, end)) >= end - start
-
-    def over(self, old: bytes, start: int, end: int) -> bytes:
-        """A range of the block."""
-        pieces = []
-        for at, part in self._within(start, end):
-            pieces += [_padded(old, start, at), part]
-            start = at + len(part)
-        pieces.append(_padded(old, start, end))
-        return b"".join(filter(None, pieces))  # a single piece is not copied
-
-    def _within(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-        for place in range(max(0, bisect_right(self._starts, start) - 1), bisect_left(self._starts, end)):
-            at = self._starts[place]
-            if part := self._parts[place][max(0, start - at) : end - at]:
-                yield max(at, start), part
 
 
 class Draft:
@@ -89,42 +49,49 @@ class Draft:
 
     @property
     def weight(self) -> int:
-        """The memory that it takes to store what was written: one byte changes a whole block."""
+        """The memory that it takes to store what was written: one byte can change a whole block."""
         return max(self.held, len(self._patches) * BLOCK_BYTES)
 
     def write(self, offset: int, data: bytes) -> None:
-        done = 0
-        for index, start, end in _ranges(offset, offset + len(data)):
-            self._patches.setdefault(index, Patch()).write(start, data[done : done + end - start])
-            done += end - start
-            self.end = max(self.end, offset + done)
+        write(self._patches, offset, data)
+        if data:
+            self.end = max(self.end, offset + len(data))
         self.held += len(data) + _RANGE_BYTES
 
     async def read(self, offset: int, count: int) -> bytes:
         """Bytes from an offset; fewer only at the end.  Raises OSError."""
         base, patches = self.base, self._patches
-        ranges = _ranges(offset, min(offset + count, self.size))
-        return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in ranges])
+        wanted = ranges(offset, min(offset + count, self.size))
+        return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in wanted])
 
     async def _range(self, base: Version, patch: Patch | None, index: int, start: int, end: int) -> bytes:
         if patch is None:
-            name = await tree.name_at(self._vault, base.root, index)
-            return (await self._vault.part(name, start, end)).ljust(end - start, b"\0")
+            return (await tree.read(self._vault, base.root, index, start, end)).ljust(end - start, b"\0")
         old = b""
         if _shows_through(base, patch, index, start, end):
-            old = await self._vault.get(await tree.name_at(self._vault, base.root, index))
-        return patch.over(old, start, end)
+            old = await tree.read(self._vault, base.root, index, start, end)
+        return patch.over(old, start, end, start)
 
     async def prefetch(self, indices: range | list[int]) -> None:
         """Bring blocks into the cache.  Raises OSError."""
-        root = self.base.root
-        await self._vault.prefetch([await tree.name_at(self._vault, root, index) for index in indices])
+        leaves = await self._leaves(indices)
+        await self._vault.prefetch(tree.split(leaf)[1] for leaf in leaves)
+        await self._vault.prefetch(self._below(leaves))
 
     async def let_go(self, indices: range) -> None:
         """Tell the cache that a stream has passed blocks, but for those that a commit needs.  Raises OSError."""
-        for index in indices:
-            if index not in self._patches:
-                self._vault.cache.let_go(await tree.name_at(self._vault, self.base.root, index))
+        leaves = await self._leaves(index for index in indices if index not in self._patches)
+        for name in [*self._below(leaves), *[tree.split(leaf)[1] for leaf in leaves]]:
+            self._vault.cache.let_go(name)
+
+    async def _leaves(self, indices: Iterable[int]) -> list[bytes]:
+        root, _ = await tree.unstacked(self._vault, self.base.root)
+        return [await tree.name_at(self._vault, root, index) for index in indices]
+
+    def _below(self, leaves: list[bytes]) -> list[bytes]:
+        """The other blocks of those stacks whose tops are in the cache."""
+        tops = [self._vault.cache.get(tree.split(leaf)[1]) for leaf in leaves if tree.is_stacked(leaf)]
+        return [name for top in tops if top is not None for _, name in tree.named_by(top, tree.STACKED)]
 
     async def store(
         self, size: int | None = None, *, cached: bool = True, whole: dict[int, bytes] | None = None
@@ -136,37 +103,65 @@ class Draft:
         names = dict(whole or {})
         base, batch = self.base, Batch(self._vault)
         size = self.size if size is None else size
-        changed = [index for index in sorted(self._patches) if index * BLOCK_BYTES < size and index not in names]
-        for done, index in enumerate(changed):
-            if done % _FETCHED_TOGETHER == 0 and len(changed) > 1:
-                following = changed[done : done + _FETCHED_TOGETHER]
-                await self.prefetch([i for i in following if _shows_through(base, self._patches[i], i, 0, BLOCK_BYTES)])
-            if done:
-                await trio.lowlevel.checkpoint()  # sealing takes a while, and other requests must not wait for all
-            length = min(BLOCK_BYTES, size - index * BLOCK_BYTES)
-            names[index] = batch.add(await self._range(base, self._patches[index], index, 0, length), cached=cached)
-        root = await tree.truncated(batch, base.root, size) if size < base.size else base.root
-        root = await tree.replaced(batch, root, names)
+        root = await self._on_top(batch, base, size) if size else b""
+        if root is None:
+            root = await self._merged(batch, base, size, names, cached)
         await batch.store()
         if whole is not None:
-            whole.update({index: names[index] for index in changed if self._patches[index].covers(0, BLOCK_BYTES)})
-        self.stored = Version(root if size else b"", size)
+            written = names.keys() & self._patches.keys()
+            whole.update({index: names[index] for index in written if self._patches[index].covers(0, BLOCK_BYTES)})
+        self.stored = Version(root, size)
         return self.stored
+
+    async def _on_top(self, batch: Batch, base: Version, size: int) -> bytes | None:
+        """The root with what was written as one more piece; None if the tree has to change."""
+        if size < max(base.size, self.end):
+            return None
+        if not self._patches:
+            return base.root
+        root = await _with_piece(batch, base.root, self._patches, size) if base.root else None
+        if root is not None:  # a piece over a lost block would fail the merge, and with it other people's writes
+            for index in await self._fetch_below(base, self._patches, list(self._patches)):
+                await tree.read(self._vault, base.root, index, 0, BLOCK_BYTES)
+        return root
+
+    async def _merged(self, batch: Batch, base: Version, size: int, leaves: dict[int, bytes], cached: bool) -> bytes:
+        """The root of a tree that has taken in its stack and what was written.  It adds to ``leaves``."""
+        root, stack = await tree.unstacked(self._vault, base.root)
+        patches, below = layered(stack.patches, self._patches), Version(root, base.size)
+        edge = size // BLOCK_BYTES if size < max(base.size, self.end) else None
+        changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
+        for done, index in enumerate(changed):
+            if done % _FETCHED_TOGETHER == 0:
+                await self._fetch_below(below, patches, changed[done : done + _FETCHED_TOGETHER])
+            if done:
+                await trio.lowlevel.checkpoint()  # sealing takes a while, and other requests must not wait for all
+            patch, length = {0: patches[index]}, min(BLOCK_BYTES, size - index * BLOCK_BYTES)
+            block, leaf = without_zeros(await self._range(below, patch[0], index, 0, length)), None
+            if index != edge and pieces.is_small(patch, len(block)):
+                leaf = await _with_piece(batch, await tree.name_at(self._vault, root, index), patch, len(block))
+            leaves[index] = leaf or batch.add(block, cached=cached)
+        if size < base.size:
+            root = await tree.truncated(batch, root, size)
+        return await tree.replaced(batch, root, leaves)
+
+    async def _fetch_below(self, base: Version, patches: Mapping[int, Patch], indices: list[int]) -> list[int]:
+        """Which of these blocks are only partly written over.  Several are fetched together."""
+        partly = [index for index in indices if _shows_through(base, patches[index], index, 0, BLOCK_BYTES)]
+        if len(partly) > 1:
+            await self.prefetch(partly)
+        return partly
+
+
+async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
+    """A root or a leaf with patches on its stack; None if they are to be merged."""
+    if not pieces.is_small(patches, size):
+        return None
+    _, stack = await tree.unstacked(batch.vault, root)
+    top = pieces.next_top(stack, patches, size)
+    return None if top is None else tree.stacked(root, batch.add(top))
 
 
 def _shows_through(base: Version, patch: Patch, index: int, start: int, end: int) -> bool:
     end = min(end, base.size - index * BLOCK_BYTES)
     return start < end and not patch.covers(start, end)
-
-
-def _ranges(start: int, end: int) -> Iterator[tuple[int, int, int]]:
-    """A range of a file as index, start and end for each block."""
-    while start < end:
-        index, within = divmod(start, BLOCK_BYTES)
-        length = min(BLOCK_BYTES - within, end - start)
-        yield index, within, within + length
-        start += length
-
-
-def _padded(block: bytes, start: int, end: int) -> bytes:
-    return block[start:end].ljust(end - start, b"\0")

@@ -3,47 +3,112 @@
 A *node* is a block that lists the names of up to 256 others.  A *root* is one byte, the number of levels of nodes, and
 the name at the top; it is empty for a file of nothing but zeros.  Whatever a tree lacks reads as zeros, and it holds
 nothing else behind the end of its file.
+
+Stacks of pieces (pieces.py) lie in two places.  With STACKED in its first byte, a root names a stack over the tree.
+And a lowest node may have 256 bits behind its names, which say where it names a stack over a block.  A *leaf* is what
+such a node has for a block: a name, or else STACKED and a name, which is the root of a file of that one block.
 """
 
 from collections import defaultdict
 from collections.abc import Mapping
 from typing import Final
 
+from qunfs.blocks import pieces
 from qunfs.blocks.names import BLOCK_BYTES, HOLE, NAME_BYTES
 from qunfs.blocks.sealing import Damaged
 from qunfs.blocks.vault import Batch, Vault
 
+FORMAT: Final = "qunfs trees 2"
+STACKED: Final = 0x80
 _BITS: Final = 8
 FAN_OUT: Final = 1 << _BITS
+_NAMES_BYTES: Final = FAN_OUT * NAME_BYTES
+_MARKS_BYTES: Final = FAN_OUT // 8
 
 
 def split(root: bytes) -> tuple[int, bytes]:
-    """The depth of a tree and the name at its top."""
-    return (root[0], root[1:]) if root else (0, HOLE)
+    """Of a root or a leaf: the depth, with STACKED if it is a stack, and the name at the top."""
+    return (root[0], root[1:]) if len(root) > NAME_BYTES else (0, root or HOLE)
 
 
-def _join(depth: int, name: bytes) -> bytes:
-    return b"" if name == HOLE else bytes([depth]) + name
+def _join(depth: int, top: bytes) -> bytes:
+    if top == HOLE:
+        return b""
+    return top if is_stacked(top) else bytes([depth]) + top
 
 
-def children(node: bytes) -> list[bytes]:
-    """The 256 names in a node.  Raises Damaged."""
-    return [_child(node, place) for place in range(FAN_OUT)]
+def is_stacked(root: bytes) -> bool:
+    """Whether a root or a leaf names a stack."""
+    return len(root) > NAME_BYTES and root[0] >= STACKED
 
 
-def _child(node: bytes, place: int) -> bytes:
-    if len(node) > FAN_OUT * NAME_BYTES:
+def stacked(root: bytes, top: bytes) -> bytes:
+    """A root or a leaf with this piece at the top of its stack."""
+    return bytes([split(root)[0] | STACKED]) + top
+
+
+async def unstacked(vault: Vault, root: bytes) -> tuple[bytes, pieces.Stack]:
+    """Of a root or a leaf: the root of what is below its stack, and the stack, which may be empty."""
+    depth, name = split(root)
+    if depth < STACKED:
+        return _join(depth, name), pieces.Stack(name)
+    stack = await vault.stack(name)
+    return _join(depth - STACKED, stack.below), stack
+
+
+def children(node: bytes, depth: int = 1) -> list[bytes]:
+    """The 256 names or leaves in a node.  Raises Damaged."""
+    return [_child(node, place, depth) for place in range(FAN_OUT)]
+
+
+def _child(node: bytes, place: int, depth: int) -> bytes:
+    name = node[place * NAME_BYTES : (place + 1) * NAME_BYTES].ljust(NAME_BYTES, b"\0")
+    if len(node) <= _NAMES_BYTES:
+        return name
+    if depth > 1 or len(node) > _NAMES_BYTES + _MARKS_BYTES:
         raise Damaged("a list of blocks is too long")
-    return node[place * NAME_BYTES : (place + 1) * NAME_BYTES].ljust(NAME_BYTES, b"\0")
+    return stacked(b"", name) if int.from_bytes(node[_NAMES_BYTES:], "little") >> place & 1 else name
+
+
+def _node(below: list[bytes]) -> bytes:
+    marks = sum(1 << place for place, child in enumerate(below) if len(child) > NAME_BYTES)
+    if not marks:
+        return b"".join(below)
+    names = b"".join(child[-NAME_BYTES:] for child in below)
+    return names.ljust(_NAMES_BYTES, b"\0") + marks.to_bytes(_MARKS_BYTES, "little")
+
+
+def named_by(plain: bytes, depth: int) -> list[tuple[int, bytes]]:
+    """All that a node or the top of a stack names, each as from :func:`split`.  Raises Damaged."""
+    if depth >= STACKED:
+        top = pieces.parse(plain)
+        return [(depth - STACKED, top.below), *[(0, name) for name in top.earlier]]
+    return [split(child) if depth == 1 else (depth - 1, child) for child in children(plain, depth)]
+
+
+def downwards(deepest: int) -> list[int]:
+    """The depths of the blocks that name others, each before all that it can name."""
+    return [one for depth in range(deepest, -1, -1) for one in (depth | STACKED, depth) if one]
+
+
+async def read(vault: Vault, root: bytes, index: int, start: int, end: int) -> bytes:
+    """A range of a block below a root or a leaf.  Zeros at its end may be left out.  Raises OSError."""
+    if not is_stacked(root):
+        leaf = await name_at(vault, root, index)
+        return await (read(vault, leaf, 0, start, end) if is_stacked(leaf) else vault.part(leaf, start, end))
+    below, stack = await unstacked(vault, root)
+    patch = stack.patches.get(index)
+    old = b"" if patch is not None and patch.covers(start, end) else await read(vault, below, index, start, end)
+    return old if patch is None else patch.over(old, start, end, start)
 
 
 async def name_at(blocks: Vault | Batch, root: bytes, index: int) -> bytes:
-    """The name of a file's block."""
+    """The leaf of a block.  Here and below, the root is not that of a stack."""
     depth, name = split(root)
     if index >> _BITS * depth:
         return HOLE
     for level in reversed(range(depth)):
-        name = _child(await blocks.get(name), (index >> _BITS * level) % FAN_OUT)
+        name = _child(await blocks.get(name), (index >> _BITS * level) % FAN_OUT, level + 1)
     return name
 
 
@@ -64,10 +129,10 @@ async def _replaced(batch: Batch, depth: int, top: bytes, names: Mapping[int, by
     for index, name in names.items():
         place, rest = divmod(index, 1 << _BITS * (depth - 1))
         below[place][rest] = name
-    node = children(await batch.get(top))
+    node = children(await batch.get(top), depth)
     for place, part in below.items():
         node[place] = await _replaced(batch, depth - 1, node[place], part)
-    return batch.add(b"".join(node))
+    return batch.add(_node(node))
 
 
 async def truncated(batch: Batch, root: bytes, size: int) -> bytes:
@@ -81,9 +146,11 @@ async def _truncated(batch: Batch, depth: int, top: bytes, size: int) -> bytes:
         return HOLE
     if top == HOLE or size >= BLOCK_BYTES << _BITS * depth:
         return top
+    if is_stacked(top):
+        return batch.add(await read(batch.vault, top, 0, 0, size))
     block = await batch.get(top)
     if depth == 0:
         return batch.add(block[:size])
     place, rest = divmod(size, BLOCK_BYTES << _BITS * (depth - 1))
-    node = children(block)
-    return batch.add(b"".join(node[:place]) + await _truncated(batch, depth - 1, node[place], rest))
+    node = children(block, depth)
+    return batch.add(_node([*node[:place], await _truncated(batch, depth - 1, node[place], rest)]))

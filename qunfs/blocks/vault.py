@@ -1,20 +1,25 @@
 """Plain blocks for a client: sealed on the way to the servers, opened and cached on the way back."""
 
 import contextlib
+from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 import trio
 
+from qunfs.blocks import pieces
 from qunfs.blocks.cache import BlockCache
 from qunfs.blocks.names import HOLE, name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import QunfsError
+from qunfs.recent import remember
 
 _PATIENCE_S: Final = 1.0
 """With a fetch of another task's.  Then a task asks for itself, because only such a wait can be given up."""
 _FETCHING_MAX: Final = 64
 """Blocks under way beyond which none are fetched ahead: they would push each other out of the cache."""
+_STACKS_MAX: Final = 32
+"""That are kept parsed."""
 _ZEROS: Final = bytes(4096)
 
 
@@ -36,6 +41,7 @@ class Vault:
         self.seal: Final = seal
         self.cache: Final = BlockCache() if cache is None else cache
         self._fetching: dict[bytes, trio.Event] = {}
+        self._stacks: OrderedDict[bytes, pieces.Stack] = OrderedDict()
 
     async def get(self, name: bytes) -> bytes:
         """One block.  Raises OSError."""
@@ -52,12 +58,27 @@ class Vault:
         part = self.cache.part(name, start, end)
         return (await self.get(name))[start:end] if part is None else part
 
+    async def stack(self, name: bytes) -> pieces.Stack:
+        """The stack with this top.  Raises OSError."""
+        stack = self._stacks.get(name)
+        if stack is None:
+            top = await self.get(name)
+            earlier = pieces.parse(top).earlier
+            if wanted := self._lacking(earlier):
+                await self._fetch(wanted)
+            stack = pieces.stack_of([*earlier, name], [*[await self.get(one) for one in earlier], top])
+        remember(self._stacks, name, stack, _STACKS_MAX)
+        return stack
+
     async def prefetch(self, names: Iterable[bytes]) -> None:
         """Bring blocks into the cache, all at once.  Errors are for whoever then needs them."""
-        wanted = [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
+        wanted = self._lacking(names)
         if wanted and len(self._fetching) < _FETCHING_MAX:
             with contextlib.suppress(OSError, QunfsError):
                 await self._fetch(wanted)
+
+    def _lacking(self, names: Iterable[bytes]) -> list[bytes]:
+        return [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
 
     async def _fetch(self, names: list[bytes]) -> list[bytes]:
         done = trio.Event()
@@ -80,33 +101,34 @@ class Batch:
     """
 
     def __init__(self, vault: Vault) -> None:
-        self._vault = vault
+        self.vault: Final = vault
         self._sealed: dict[bytes, bytes] = {}
 
     def add(self, plain: bytes, *, cached: bool = True) -> bytes:
         """The name of a block."""
-        plain = _without_zeros(plain)
+        plain = without_zeros(plain)
         if not plain:
             return HOLE
-        sealed = self._vault.seal.seal(plain)
+        sealed = self.vault.seal.seal(plain)
         name = name_of(sealed)
         self._sealed[name] = sealed
         if cached:
-            self._vault.cache.add(name, plain)
+            self.vault.cache.add(name, plain)
         return name
 
     async def get(self, name: bytes) -> bytes:
         """A block of this batch, or an older one."""
         sealed = self._sealed.get(name)
-        return await self._vault.get(name) if sealed is None else self._vault.seal.open(sealed)
+        return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
 
     async def store(self) -> None:
         """Return when enough servers have all on disk.  Raises OSError."""
         if self._sealed:
-            await self._vault.servers.put(self._sealed)
+            await self.vault.servers.put(self._sealed)
 
 
-def _without_zeros(plain: bytes) -> bytes:
+def without_zeros(plain: bytes) -> bytes:
+    """A block as it is stored."""
     end = len(plain)
     while plain.endswith(_ZEROS, 0, end):  # rstrip alone goes byte by byte
         end -= len(_ZEROS)

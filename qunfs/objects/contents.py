@@ -18,6 +18,8 @@ FRESH_NS: Final = 15 * 60 * 1_000_000_000
 _ROOT_BYTES: Final = 33
 _DEPTH_MAX: Final = 6
 """Enough for the largest file."""
+_STACKED: Final = 0x80
+"""Beside the depth: the root names pieces that lie over a tree."""
 _REGULAR: Final = int(ftype3.NF3REG)
 
 
@@ -70,7 +72,7 @@ def push(call: Invocation) -> None:
 
 def is_root(root: bytes, size: int) -> bool:
     """Whether a file of this size can have this root."""
-    return not root or (size > 0 and len(root) == _ROOT_BYTES and root[0] <= _DEPTH_MAX)
+    return not root or (size > 0 and len(root) == _ROOT_BYTES and root[0] & ~_STACKED <= _DEPTH_MAX)
 
 
 def _root_of(node: Node) -> bytes:

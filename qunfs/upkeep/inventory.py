@@ -1,7 +1,8 @@
 """Which blocks the files name: a temporary database, so that memory stays flat.
 
 A block is noted once for each depth at which it occurs.  So a tree whose children are all alike costs one node for each
-level, and a block that is one file's data still has its children found where it is another file's node.
+level, and a block that is one file's data still has its children found where it is another file's node.  The
+top of a stack of pieces has a depth of its own (``tree.split``).
 """
 
 # ruff: noqa: S608 - only our own names of tables go into statements
@@ -15,7 +16,8 @@ from qunfs.fsck.namespace_database import Book
 
 _SCHEMA: Final = (
     "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
-    "CREATE TABLE block (name BLOB, depth INTEGER, parent BLOB, PRIMARY KEY (name, depth, parent)) WITHOUT ROWID",
+    """CREATE TABLE block (name BLOB, depth INTEGER, parent BLOB, above INTEGER,
+        PRIMARY KEY (name, depth, parent, above)) WITHOUT ROWID""",
     "CREATE INDEX node ON block (depth, name) WHERE depth > 0",
     "CREATE TABLE lost (name BLOB, depth INTEGER, PRIMARY KEY (name, depth)) WITHOUT ROWID",
     "CREATE TABLE local (id INTEGER PRIMARY KEY)",
@@ -23,7 +25,7 @@ _SCHEMA: Final = (
 )
 _HURT: Final = """
 WITH RECURSIVE hurt (name, depth) AS (
-    SELECT name, depth FROM lost UNION SELECT b.parent, b.depth + 1 FROM hurt JOIN block b USING (name, depth))
+    SELECT name, depth FROM lost UNION SELECT b.parent, b.above FROM hurt JOIN block b USING (name, depth))
 SELECT DISTINCT id FROM hurt JOIN root USING (name, depth) ORDER BY id LIMIT ?
 """
 _IDS_TOGETHER: Final = 1024
@@ -51,8 +53,12 @@ class Inventory(Book):
         self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))
 
     def take_blocks(self, names: Iterable[bytes], depth: int, parent: bytes) -> None:
-        rows = [(name, depth, parent) for name in set(names) - {HOLE}]
-        self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?)", rows)
+        self.take_named([(depth, name) for name in names], parent, depth + 1)
+
+    def take_named(self, named: Iterable[tuple[int, bytes]], parent: bytes, above: int) -> None:
+        """Depths and names of the blocks that a parent at the depth ``above`` names."""
+        rows = [(name, depth, parent, above) for depth, name in set(named) if name != HOLE]
+        self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?, ?, ?)", rows)
 
     def take_lost(self, name: bytes) -> None:
         """A block that is of no use to any file."""
@@ -82,7 +88,7 @@ class Inventory(Book):
 
     def depth(self) -> int:
         """Of the deepest tree."""
-        return self.number("SELECT coalesce(max(depth), 0) FROM root")
+        return self.number(f"SELECT coalesce(max(depth % {tree.STACKED}), 0) FROM root")
 
     def count(self, table: str) -> int:
         return self.number(f"SELECT count(*) FROM {table}")

@@ -68,7 +68,7 @@ class Survey:
         await self.find_files(self._note, settle)
         await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
         done = 0
-        for depth in range(self.inventory.depth(), 0, -1):
+        for depth in tree.downwards(self.inventory.depth()):
             for names in self.inventory.names(READ_TOGETHER, depth):
                 for copies in await self.holders.read(names):
                     self._note_node(copies.name, depth, copies.sealed)
@@ -131,7 +131,7 @@ class Survey:
             self.inventory.take_bad_node(name, depth)
             return
         try:
-            self.inventory.take_blocks(tree.children(self.seal.open(sealed)), depth - 1, name)
+            self.inventory.take_named(tree.named_by(self.seal.open(sealed), depth), name, depth)
         except Damaged:
             self.inventory.take_bad_node(name, depth)
 

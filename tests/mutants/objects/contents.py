@@ -1,6 +1,7 @@
 """Broken roots."""
 
-from qunfs.blocks import tree
+from qunfs.blocks import pieces, tree
+from qunfs.blocks.patch import runs_of
 from qunfs.delegation import holder
 from qunfs.fuse_client.roots import Roots
 from qunfs.objects import contents
@@ -9,6 +10,8 @@ from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/contents.md, the rules"
 TESTS = "tests/contents/test_rules.py"
+PIECES = "tests/contents/test_pieces.py"
+MODEL = "test_two_writers_and_a_collector_leave_an_array_of_bytes"
 
 
 async def _unchanged(_owner: object, first: object, _second: object) -> object:
@@ -55,3 +58,26 @@ def writers_never_pause() -> None:
 def truncated_bytes_stay() -> None:
     """They come back when the file grows."""
     replace(tree.truncated, _unchanged)
+
+
+@mutant("the collector keeps every piece", "docs/contents.md, pieces", f"{PIECES}::{MODEL}")
+def earlier_pieces_are_garbage() -> None:
+    """Only the top of a stack survives a collection."""
+    wrap(tree.named_by, lambda real, plain, depth: real(plain, depth)[: 1 if depth >= tree.STACKED else None])
+
+
+@mutant("the collector reads the stacks over blocks", "docs/contents.md, pieces", f"{PIECES}::{MODEL}")
+def stacks_over_blocks_are_data() -> None:
+    """What lies below them is collected."""
+    wrap(tree.downwards, lambda real, deepest: real(deepest)[:-1])
+
+
+@mutant("a full stack is merged", "docs/contents.md, pieces", f"{PIECES}::test_scattered_bytes_keep_to_the_bounds")
+def stacks_grow_for_ever() -> None:
+    """Readers refuse the file."""
+    wrap(
+        pieces.next_top,
+        lambda real, stack, patches, size: (
+            real(stack, patches, size) or pieces.Piece(stack.below, stack.names, runs_of(patches)).encode()
+        ),
+    )

@@ -1,0 +1,56 @@
+"""Collector and scrub know every piece."""
+
+import random
+
+from qunfs.blocks import tree
+from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.names import BLOCK_BYTES
+from tests.upkeep.house import House, User, total
+
+
+async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], Version]:
+    """A file with a stack over its only block, and one with stacks over its tree and over both blocks."""
+    chance, files = random.Random(0), {}
+    for name, size, pages in ((b"flat", 100_000, 3), (b"deep", 2 * BLOCK_BYTES, 37)):
+        draft, model = Draft(user.vault), bytearray(chance.randbytes(size))
+        draft.begin_at(await user.store(bytes(model)))
+        for number in range(pages):
+            at = number % 2 * size // 2 + number * 5000
+            model[at : at + 4096] = page = chance.randbytes(4096)
+            draft.write(at, page)
+            draft.begin_at(await draft.store())
+        await user.commit(name, draft.base)
+        files[name] = bytes(model)
+    return files, draft.base
+
+
+async def earliest_pieces(user: User, root: bytes) -> list[bytes]:
+    """Over the tree, and over its second block."""
+    below, over_tree = await tree.unstacked(user.vault, root)
+    _, over_block = await tree.unstacked(user.vault, await tree.name_at(user.vault, below, 1))
+    assert min(len(over_tree.names), len(over_block.names)) > 1
+    return [over_tree.names[0], over_block.names[0]]
+
+
+def test_merged_pieces_go_and_the_others_stay(house: House) -> None:
+    files, version = house.do(write_in_pieces)
+    house.do(earliest_pieces, version.root)
+    assert total(house.collect_at_once(), "deleted") >= 32 * 3
+    assert {name: house.do(User.read, name) for name in files} == files
+
+
+def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: House) -> None:
+    async def lose(user: User, name: bytes) -> None:
+        for server in range(user.blocks.cluster.n):
+            now_ns = (await user.blocks.usage(server)).now_ns
+            await user.blocks.condemn(server, [name], now_ns)
+            await user.blocks.delete(server, [name], 1 << 62)
+
+    files, version = house.do(write_in_pieces)
+    for servers in ((0, 1), (2, 3), (4, 5)):
+        for server in servers:
+            house.do(User.empty_server, server)
+        house.json("contents scrub")
+    assert {name: house.do(User.read, name) for name in files} == files
+    house.do(lose, house.do(earliest_pieces, version.root)[1])
+    assert house.json("contents scrub", code=4)["lost"] == ["/deep"]
