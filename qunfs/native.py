@@ -33,6 +33,7 @@ _MODULES: Final = (
     "qunfs/server/registers.py",
     "qunfs/server/service.py",
     "qunfs/server/store.py",
+    "qunfs/server/sweep.py",
     "qunfs/server/turns.py",
 )
 _PACKAGES: Final = (

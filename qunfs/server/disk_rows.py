@@ -137,6 +137,12 @@ class DiskRows:
         """How many bytes can still be written, whoever fills the disk.  Raises StorageError."""
         return self._table.room()
 
+    def sizes(self) -> tuple[int, int]:
+        """The bytes that database and log use, and those that they take on the disk.  Raises StorageError."""
+        table, journal = self._table, self._journal
+        table.check()
+        return table.live_bytes() + journal.used(), table.allocated_bytes() + journal.size()
+
     def wait_for_room(self, wait: Callable[[], bool]) -> None:
         """On a full disk, keep retrying for as long as this callback returns True."""
         self._table.wait_for_room = wait

@@ -120,6 +120,10 @@ class Journal:
         """How many bytes the records have that are still needed."""
         return self._end - _HEADER_PAGE
 
+    def size(self) -> int:
+        """How many bytes the file has."""
+        return self._size
+
     def sync(self) -> None:
         """Bring every record to the disk."""
         if self._map is not None:

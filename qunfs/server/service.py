@@ -35,6 +35,7 @@ from qunfs.server.links import Links
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
+from qunfs.server.sweep import Sweep
 from qunfs.server.turns import Turns
 from qunfs.system_errors import explained
 
@@ -93,6 +94,7 @@ class Service:
         self._file_hash = link_of(cluster)[1]
         self._shunned = shunned
         self.on_reload: Callable[[Cluster], None] | None = None
+        self.sweep = Sweep(store, cluster.limits)
         self._turns = Turns(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights = _rights(cluster)
@@ -183,7 +185,8 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._read_again()
-                self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, self.compaction.wait_s()))
+                wait_s = min(self._sweep_on(), self.compaction.wait_s())
+                self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
                 self.compaction.work()
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
@@ -191,6 +194,14 @@ class Service:
                     busy = self._replica.busy()
             log.info("server %d stops on %s", self._server, self._stopping.signal.name)
             self._turns.finish(self._reactor)
+
+    def _sweep_on(self) -> float:
+        """Let the sweep do a slice if one is due; how long it is until the next."""
+        wait_s = self.sweep.due - time.monotonic()
+        if wait_s > 0:
+            return wait_s
+        self.sweep.step(self._replica.room is Room.ENOUGH)
+        return max(0.0, self.sweep.due - time.monotonic())
 
     def _look_around(self) -> None:
         """See to what need not be looked at with each wake-up."""
@@ -231,6 +242,8 @@ class Service:
         """Called in the middle of a batch, so the work comes later."""
         if chore is Chore.REWRITE:
             self.compaction.ask()
+        elif chore is Chore.REST:
+            self.sweep.hurry()
 
     # ---- another cluster.toml
 
@@ -261,7 +274,7 @@ class Service:
             self._authenticator.use(pair_keys)
         for server in renewed:
             self._replica.renewed(server)
-        self._replica.limits = new.limits
+        self._replica.limits = self.sweep.limits = new.limits
         self.registers.take_over(new)
         self._cluster, self._file_hash = new, link_of(new)[1]
         if self.on_reload is not None:
@@ -381,9 +394,10 @@ class Service:
                     connection.send(news)
         if len(self._store.damaged) > self._damaged_told:
             self._tell_damage()
+        self._damaged_told = len(self._store.damaged)  # fewer when one is buried
 
     def _tell_damage(self) -> None:
-        damaged, self._damaged_told = sorted(self._store.damaged), len(self._store.damaged)
+        damaged = sorted(self._store.damaged)
         log.error(
             "the stored data of %d object(s) is damaged, the others do without this server there: check the disk, "
             "then rebuild it from them: %s (objects %s%s)",
@@ -472,6 +486,9 @@ class Service:
             "damaged_objects": len(self._store.damaged),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             **self.compaction.status(),
+            **self._store.census(),
+            **self._store.sizes(),
+            **self.sweep.status(),
             "room": self._replica.room.name.lower(),
             "wire_bytes": self._bytes_closed + sum(c.bytes_in + c.bytes_out for c in self._origins),
         }

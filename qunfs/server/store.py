@@ -9,6 +9,7 @@ that forgets is a malevolent one.
 import contextlib
 import fcntl
 import os
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -38,7 +39,10 @@ class ReplicaStore(VersionStore):
     """The versions a replica holds, on disk; made by :func:`open_store`."""
 
     def __init__(self, directory: Path, rows: DiskRows, lock: int, genesis: Genesis) -> None:
+        self.checkpoint_s_max = 0.0
         super().__init__(rows, genesis)
+        self.checkpoint_s_max = 0.0
+        """The longest checkpoint since the store was opened."""
         self.directory = directory
         """Where it was when it was opened."""
         self._disk = rows
@@ -59,6 +63,16 @@ class ReplicaStore(VersionStore):
     def checkpoints(self) -> int:
         """How many there have been since the store was opened; room does not become less in between."""
         return self._disk.applied
+
+    def checkpoint(self) -> None:
+        began, self.time_ms = time.monotonic(), time.time_ns() // 1_000_000
+        super().checkpoint()
+        self.checkpoint_s_max = max(self.checkpoint_s_max, time.monotonic() - began)
+
+    def sizes(self) -> dict[str, int]:
+        """``bytes_used`` by live pages and the log, and ``bytes_on_disk``.  Raises StorageError."""
+        used, on_disk = self._disk.sizes()
+        return {"bytes_used": used, "bytes_on_disk": on_disk}
 
     def room(self) -> Room:
         """What the disk has room for, whoever fills it; takes more where it can be had.  Raises StorageError."""

@@ -64,6 +64,12 @@ class WatchedStore(VersionStore):
     ) -> None:
         super().__init__(rows, genesis, limits)
         self.changes: list[Change] = []
+        self.burials: list[int] = []
+        """The objects that it was told to bury, in order."""
+
+    def bury(self, obj: int) -> None:
+        super().bury(obj)
+        self.burials.append(obj)
 
     def add_version(
         self, obj: int, lt: LogicalTimestamp, parent: LogicalTimestamp, redo: Difference, answer: bytes

@@ -392,7 +392,7 @@ def test_what_is_superseded_before_a_checkpoint_is_never_written():
     assert store._waiting == 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object
     rows.reset()
     store.checkpoint()
-    assert (rows.puts, rows.deletes) == (1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object, 0)
+    assert (rows.puts, rows.deletes) == (1 + 1 + 3 + 2 + DEFAULT_LIMITS.versions_kept_per_object, 0)  # census first
     assert store._waiting == 0
 
 

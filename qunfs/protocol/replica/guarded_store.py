@@ -84,6 +84,18 @@ class GuardedStore:
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
         return self._store.histories(after, most)
 
+    def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
+        return self._store.ended(after, most)
+
+    def bury(self, obj: int) -> None:
+        self._store.bury(obj)
+
+    def rest(self, objects: Iterable[int]) -> None:
+        self._store.rest(objects)
+
+    def census(self) -> dict[str, int]:
+        return self._store.census()
+
     def note(self, name: bytes) -> bytes:
         return self._store.note(name)
 

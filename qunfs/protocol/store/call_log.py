@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LT_BYTES
+from qunfs.protocol.store.layout import BURIED
 
 KEPT: Final = struct.Struct(">I")
 """How a record begins: the number of versions kept outside a history."""
@@ -14,11 +15,15 @@ _OBJECT: Final = struct.Struct(">cQ")
 
 
 class Call(NamedTuple):
-    """``add_version`` with a version's timestamp and stored record, or ``set_history`` with b"" and a history."""
+    """``add_version`` with a version's timestamp and stored record, or ``set_history`` with b"" and a history.
+
+    ``bury`` has neither.
+    """
 
     obj: int
     lt: bytes
     entry: bytes
+    buries: bool = False
 
 
 def calls_in(record: bytes) -> Iterator[Call]:
@@ -26,9 +31,12 @@ def calls_in(record: bytes) -> Iterator[Call]:
     at = KEPT.size
     while at < len(record):
         kind, obj = _OBJECT.unpack_from(record, at)
+        at += _OBJECT.size
+        if kind == BURIED:
+            yield Call(obj, b"", b"", True)
+            continue
         if kind not in (b"v", b"o"):
             raise LocalError(f"an entry of kind {kind!r}")
-        at += _OBJECT.size
         lt = record[at : at + LT_BYTES] if kind == b"v" else b""
         at += len(lt)
         end = at + LENGTH.size + LENGTH.unpack_from(record, at)[0]
@@ -40,5 +48,7 @@ def calls_in(record: bytes) -> Iterator[Call]:
 
 def packed(call: Call) -> bytes:
     """A call as it lies in a record."""
+    if call.buries:
+        return _OBJECT.pack(BURIED, call.obj)
     kind = b"v" if call.lt else b"o"
     return b"".join((_OBJECT.pack(kind, call.obj), call.lt, LENGTH.pack(len(call.entry)), call.entry))

@@ -9,10 +9,17 @@ from qunfs.protocol.model.errors import LocalError, VersionMissing
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.store.interface import Difference, FlatChanges
 from qunfs.protocol.store.large_states import Ground, Row, grounds_key, pack_grounds
+from qunfs.protocol.store.layout import PACKED, key_of
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
 
-HEAVY_BYTES: Final = 16 * 1024
-"""Records longer than this are cut down when their changes stop meaning anything."""
+NOWHERE: Final = 0
+"""How an object lies in the rows: it has no header,"""
+AWAKE: Final = 1
+"""it has plain rows,"""
+TRIMMED: Final = 2
+"""it rests in plain rows, since it is large,"""
+IN_ONE_ROW: Final = 3
+"""or it rests as :mod:`resting` says."""
 _BARRIER: Final = Kind.BARRIER
 _NOTHING: Final[Difference] = {}
 
@@ -23,12 +30,14 @@ class HeldObject:
     __slots__ = (
         "added",
         "apart",
+        "ballast",
         "dirty",
         "gone",
         "head",
         "header_key",
         "history",
         "keys",
+        "lies",
         "memo",
         "moved",
         "obj",
@@ -49,6 +58,9 @@ class HeldObject:
         self.record_prefix: Final = b"v" + prefix[1:]
         self.tree = tree
         self.stored = stored
+        self.lies = NOWHERE
+        self.ballast = 0
+        """For how many versions the cache counts what was read of it from a single row."""
         self.apart: tuple[Ground, ...] = ()
         """The grounds that it does not stand on: hardly ever any."""
         self.moved = False
@@ -110,12 +122,13 @@ class HeldObject:
         """Let a version's record wait, instead of the one it may have; how many more rows wait."""
         more = 1 if version.record is None else 0
         record = version.record = pack_record(parent, answer, changes)
-        version.heavy = len(record) - len(answer) > HEAVY_BYTES
+        self.tree.weigh(version, record)
         return more
 
     def forget(self, version: Version) -> int:
         """A version is gone from the tree, and its record with it; how many more rows wait."""
         more = 0
+        self.tree.size -= version.size
         if version is self.added:
             self.added = None
         if version.record is not None:
@@ -128,10 +141,12 @@ class HeldObject:
             more += 1
         return more
 
-    def take_rows(self, headers: list[Row], states: list[Row], records: list[Row]) -> None:
+    def take_rows(self, headers: list[Row], states: list[Row], records: list[Row], stamp: bytes = b"") -> None:
         """Add what is to be written, None where a row goes away; it waits no more."""
         tree, prefix = self.tree, self.prefix
-        headers.append((self.header_key, tree.root.wire + self.history.wire))
+        headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))
+        if self.lies == IN_ONE_ROW:
+            headers.append((key_of(PACKED, self.obj), None))
         if self.apart or self.moved:
             self._take_grounds(headers, states)
         for key, value in self.rows.items():
@@ -149,7 +164,7 @@ class HeldObject:
         self.rows.clear()
         self.keys.clear()
         self.added, self.redo = None, _NOTHING
-        self.stored, self.dirty = True, False
+        self.stored, self.dirty, self.lies = True, False, AWAKE
 
     def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
         self.moved = len(self.apart) > 0 or self.prefix != b"r" + self.header_key[1:]

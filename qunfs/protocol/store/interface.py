@@ -292,9 +292,10 @@ Redo = Difference | Overlay
 class Building:
     """A state that comes piece by piece; nobody sees it before it is whole."""
 
-    __slots__ = ("prefix", "rows")
+    __slots__ = ("obj", "prefix", "rows")
 
-    def __init__(self, prefix: bytes, rows: dict[bytes, bytes | None]) -> None:
+    def __init__(self, prefix: bytes, rows: dict[bytes, bytes | None], obj: int = 0) -> None:
+        self.obj: Final = obj
         self.prefix: Final = prefix
         self.rows: Final = rows
         """What waits to be written."""
@@ -366,7 +367,22 @@ class StoreView(Protocol):
         """The objects held with the next higher ids, and whether there are more; none that is as it was at genesis."""
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
-        """The histories of the same objects, packed; that of a damaged one is empty.  And whether there are more."""
+        """The histories of the same objects, packed, and whether there are more.
+
+        That of a damaged one is empty.  Buried ones are among them, with TOMBSTONE.
+        """
+
+    def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
+        """The objects with the next higher ids whose head has FINAL_KEY, each with the time there; and whether more."""
+
+    def bury(self, obj: int) -> None:
+        """Replace whatever there is of an object by a tombstone; from then on any use of it raises ObjectBuried."""
+
+    def rest(self, objects: Iterable[int]) -> None:
+        """Keep of some objects little more than their histories need, in less room; makes everything durable."""
+
+    def census(self) -> dict[str, int]:
+        """``live_objects``, ``dead_objects`` (final ones), ``tombstones``, and ``resting_objects``, live or dead."""
 
     def take_over(self, obj: int, history: ReplicaHistory) -> None:
         """:meth:`set_history` for an object of which this replica has lost what it knew."""

@@ -56,7 +56,7 @@ class Areas:
         """Those to be cleared, and whether the rows say so."""
         used = [*self._useless]
         for _, packed in rows.scan(_GROUNDS, end_of(_GROUNDS)):
-            used += [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _places(packed)]]
+            used += _areas_in(packed)
         self._last = max([_AREA.unpack(area)[1] for area in used if area[:1] == _BUILT], default=0)
         self.pending = 0
         """How many bytes have not been written yet."""
@@ -64,10 +64,10 @@ class Areas:
         self.urgent = False
         """Whether something has to be written that the log does not say."""
 
-    def begin(self, rows: dict[bytes, bytes | None]) -> Building:
-        """Build a state, beginning with some rows."""
+    def begin(self, rows: dict[bytes, bytes | None], obj: int = 0) -> Building:
+        """Build a state of an object, beginning with some rows."""
         self._last += 1
-        building = Building(_AREA.pack(_BUILT, self._last), rows)
+        building = Building(_AREA.pack(_BUILT, self._last), rows, obj)
         self._building[building.prefix] = building
         return building
 
@@ -90,6 +90,19 @@ class Areas:
         if prefix in self._finished:
             self._finished.remove(prefix)
         self._useless.setdefault(prefix, False)
+
+    def give_up_all(self, obj: int, grounds: bytes | None) -> None:
+        """Nobody needs what is being built for an object any more, nor the areas that its stored grounds name."""
+        areas = [building.prefix for building in self._building.values() if building.obj == obj]
+        if grounds is not None:
+            areas += _areas_in(grounds)
+        for area in areas:
+            if len(area) == AREA_BYTES and area[:1] == _BUILT:  # the row may be damaged
+                self.give_up(area)
+
+    def has_useless(self) -> bool:
+        """Whether there is something to clear away."""
+        return len(self._useless) > 0
 
     def take_rows(self, rows: Rows, others: int) -> list[Row]:
         """What is to be written of it, beside so many other rows."""
@@ -136,6 +149,10 @@ def unpack_grounds(packed: bytes) -> list[tuple[bytes, LogicalTimestamp, Logical
         )
         for at in _places(packed)
     ]
+
+
+def _areas_in(packed: bytes) -> list[bytes]:
+    return [packed[:AREA_BYTES], *[packed[at : at + AREA_BYTES] for at in _places(packed)]]
 
 
 def _places(packed: bytes) -> range:

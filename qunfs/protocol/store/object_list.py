@@ -3,22 +3,19 @@
 Listing bypasses the store's cache, so that it does not evict the objects in use.
 """
 
-import struct
 from collections.abc import Collection, Container, Mapping
 from typing import Final
 
 from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import LT_BYTES, parse_history_untrusted
-from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.model.messages import TOMBSTONE, Listed
 from qunfs.protocol.model.operation import RESERVED_PREFIX
 from qunfs.protocol.store.held_object import HeldObject
 from qunfs.protocol.store.interface import Overlay, Rows
 from qunfs.protocol.store.large_states import AREA_BYTES, grounds_key
+from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, bare, key_of, rows_after
+from qunfs.protocol.store.resting import unpack_resting
 
-_ID: Final = struct.Struct(">Q")
-_HEADERS: Final = b"o"
-_AFTER_HEADERS: Final = b"p"
-_HEAD_ROWS: Final = b"r"
 _VISIBLE: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 """Where the keys begin that methods see."""
 _NOTHING: Final[dict[bytes, bytes | None]] = {}
@@ -29,47 +26,73 @@ def page(
 ) -> tuple[list[Listed], bool]:
     """Objects with the next higher ids, and whether there are more; damaged ones are left out.
 
-    They lie in the rows, by the headers that the store writes, or wait to be written.  Raises StorageError, of which
-    ObjectDamaged names one more.
+    They lie in the rows or wait to be written.  Raises StorageError, of which ObjectDamaged names one more.
     """
-    headers: dict[int, bytes] = {}
-    for key, header in rows.scan(_HEADERS + _ID.pack(after + 1), _AFTER_HEADERS):
-        obj = int.from_bytes(key[len(_HEADERS) :], "big")
-        if obj not in damaged:
-            headers[obj] = header
-            if len(headers) > most:
-                break
-    ids = sorted({*headers, *[obj for obj in waiting if obj > after]})
-    return [_listed(rows, obj, headers.get(obj), waiting.get(obj)) for obj in ids[:most]], len(ids) > most
+    headers, packed = _next(rows, HEADER, damaged, after, most), _next(rows, PACKED, damaged, after, most)
+    ids = sorted({*headers, *packed, *[obj for obj in waiting if obj > after]})
+    listed: list[Listed] = []
+    for obj in ids[:most]:
+        known = waiting.get(obj)
+        try:
+            if known is not None:
+                listed.append(Listed(obj, known.history.head.src, _is_present(rows, known.prefix, known.rows)))
+            else:
+                listed.append(_plain(rows, obj, headers[obj]) if obj in headers else _resting(obj, packed[obj]))
+        except MalformedMessage as error:
+            raise ObjectDamaged(obj) from error
+    return listed, len(ids) > most
 
 
 def page_of_histories(
-    rows: Rows, waiting: Mapping[int, HeldObject], damaged: Collection[int], after: int, most: int
+    rows: Rows,
+    waiting: Mapping[int, HeldObject],
+    damaged: Collection[int],
+    after: int,
+    most: int,
+    buried: Collection[int] = (),
 ) -> tuple[list[tuple[int, bytes]], bool]:
     """The histories of the objects with the next higher ids, packed, and whether there are more.
 
     A damaged one has no bytes, also if all its rows are gone: it must not pass for one that nobody has ever made.
+    ``buried`` are those whose tombstones wait to be written.
     """
-    found: dict[int, bytes] = {}
-    for key, header in rows.scan(_HEADERS + _ID.pack(after + 1), _AFTER_HEADERS):
-        found[int.from_bytes(key[len(_HEADERS) :], "big")] = header[LT_BYTES:]
-        if len(found) > most:
-            break
+    packed = dict(rows_after(rows, PACKED, after, most + 1))
+    found = {obj: bare(header)[LT_BYTES:] for obj, header in rows_after(rows, HEADER, after, most + 1)}
     found.update({obj: known.history.wire for obj, known in waiting.items() if obj > after})
     found.update({obj: b"" for obj in damaged if obj > after})
-    ids = sorted(found)
-    return [(obj, b"" if obj in damaged else found[obj]) for obj in ids[:most]], len(ids) > most
+    found.update({obj: TOMBSTONE for obj, _ in rows_after(rows, BURIED, after, most + 1)})
+    found.update({obj: TOMBSTONE for obj in buried if obj > after})
+    ids = sorted({*found, *packed})
+    return [(obj, found[obj] if obj in found else _history_in(packed[obj])) for obj in ids[:most]], len(ids) > most
 
 
-def _listed(rows: Rows, obj: int, header: bytes | None, known: HeldObject | None) -> Listed:
-    if known is not None:
-        head, view = known.history.head, Overlay(rows, known.prefix, known.rows)
-    else:
-        assert header is not None
-        try:
-            head = parse_history_untrusted(header[LT_BYTES:], obj).head
-        except MalformedMessage as error:
-            raise ObjectDamaged(obj) from error
-        grounds = rows.get(grounds_key(obj))
-        view = Overlay(rows, _HEAD_ROWS + _ID.pack(obj) if grounds is None else grounds[:AREA_BYTES], _NOTHING)
-    return Listed(obj, head.src, next(view.scan(_VISIBLE), None) is not None)
+def _next(rows: Rows, kind: bytes, left_out: Container[int], after: int, most: int) -> dict[int, bytes]:
+    found: dict[int, bytes] = {}
+    for obj, value in rows_after(rows, kind, after, 1 << 62):
+        if obj not in left_out:
+            found[obj] = value
+            if len(found) > most:
+                break
+    return found
+
+
+def _history_in(row: bytes) -> bytes:
+    try:
+        return unpack_resting(row).header[LT_BYTES:]
+    except MalformedMessage:
+        return b""
+
+
+def _plain(rows: Rows, obj: int, header: bytes) -> Listed:
+    head, grounds = parse_history_untrusted(bare(header)[LT_BYTES:], obj).head, rows.get(grounds_key(obj))
+    prefix = key_of(STATE, obj) if grounds is None else grounds[:AREA_BYTES]
+    return Listed(obj, head.src, _is_present(rows, prefix, _NOTHING))
+
+
+def _resting(obj: int, row: bytes) -> Listed:
+    header, state, _ = unpack_resting(row)
+    return Listed(obj, parse_history_untrusted(header[LT_BYTES:], obj).head.src, max(state, default=b"") >= _VISIBLE)
+
+
+def _is_present(rows: Rows, prefix: bytes, under: Mapping[bytes, bytes | None]) -> bool:
+    return next(Overlay(rows, prefix, under).scan(_VISIBLE), None) is not None

@@ -6,7 +6,7 @@ any other along the tree.  The root's changes mean nothing: its parent is not he
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
@@ -18,6 +18,8 @@ from qunfs.protocol.store.interface import Changes, FlatChanges
 _LENGTH: Final = Struct(">I")
 _ANSWER: Final = LT_BYTES + _LENGTH.size
 _pack: Final = msgpack.Packer().pack
+HEAVY_BYTES: Final = 16 * 1024
+"""Records whose changes are longer than this are cut down when these stop meaning anything."""
 
 
 def compose(first: Changes, second: Changes) -> Changes:
@@ -62,14 +64,19 @@ def record_answer(record: bytes) -> bytes:
 
 def record_changes(record: bytes) -> Changes:
     """The changes of a stored version."""
-    flat = iter(msgpack.unpackb(record[_ANSWER + _LENGTH.unpack_from(record, LT_BYTES)[0] :]))
+    flat = iter(msgpack.unpackb(record[_changes_start(record) :]))
     return {key: (before, after) for key, before, after in zip(flat, flat, flat, strict=True)}
+
+
+def _changes_start(record: bytes) -> int:
+    length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
+    return _ANSWER + length
 
 
 class Version:
     """One version's place in the tree, and its record as long as no row holds that."""
 
-    __slots__ = ("children", "heavy", "lt", "parent", "record", "stored", "wire")
+    __slots__ = ("children", "heavy", "lt", "parent", "record", "size", "stored", "wire")
 
     def __init__(self, lt: LogicalTimestamp, parent: "Version | None" = None) -> None:
         self.lt: Final = lt
@@ -81,6 +88,8 @@ class Version:
         self.parent = parent
         """None at the root."""
         self.children: tuple[Version, ...] = ()
+        self.size = 0
+        """The length of its record."""
         self.heavy = False
         """Whether its record is so long that it is worth cutting down when its changes mean nothing any more."""
 
@@ -105,21 +114,21 @@ class VersionTree:
     Those of its other grounds are trees of their own beside it (:mod:`qunfs.protocol.store.large_states`).
     """
 
-    __slots__ = ("held", "root", "versions")
+    __slots__ = ("held", "root", "size", "versions")
 
     def __init__(self, root: LogicalTimestamp) -> None:
         self.root = Version(root)
         self.versions: dict[LogicalTimestamp, Version] = {root: self.root}
         self.held: list[LogicalTimestamp] = [root]
+        self.size = 0
+        """The length of all records."""
 
-    def load(self, parents: Iterable[tuple[LogicalTimestamp, LogicalTimestamp]]) -> None:
-        """Fill in (version, parent) pairs in any order.  Raises KeyError when a parent is missing."""
-        pairs = list(parents)
-        for lt, _ in pairs:
-            self.versions[lt] = Version(lt)
-        for lt, parent in pairs:
-            self.move(self.versions[lt], self.versions[parent])
-        self.held = sorted(self.versions)
+    def weigh(self, version: Version, record: bytes) -> None:
+        """Note what a version's record is like.  It goes by nothing else, so that an object is the same when read."""
+        size = len(record)
+        self.size += size - version.size
+        version.size = size
+        version.heavy = size > HEAVY_BYTES and size - _changes_start(record) > HEAVY_BYTES
 
     def add(self, lt: LogicalTimestamp, parent: Version) -> Version:
         """A new leaf."""

@@ -1,14 +1,8 @@
 """The versioned store: every object version that a replica holds, in one ordered map of bytes with a log in front.
 
 The rows of an object's *head*, the version that the next operation most likely builds on, lie there as they are.  The
-other versions form a tree with it (:mod:`version_tree`), of which each is stored as its changes against its parent:
-
-    "m"                    format and genesis that the rows were made for
-    "o" id                 root of the tree, replica history; absent while there is nothing else of the object
-    "r" id key             value in the head
-    "v" id timestamp       parent, answer, changes
-    "x" id                 its data is damaged
-    "n" name               what the replica notes of itself and others
+other versions form a tree with it (:mod:`version_tree`), of which each is stored as its changes against its parent.
+:mod:`layout` says where.
 
 An update of the head therefore costs what it changes, whatever the object's size, and so does going back to a version
 nearby.  A version whose record is in the history is never collected; of the others the oldest go when there are too
@@ -16,17 +10,14 @@ many.  The initial version is the object's genesis rows: it can always be opened
 large to be written at once lies in an area of its own (:mod:`large_states`).
 
 What becomes durable with a commit are not rows but the *calls* that changed something (``add_version``,
-``set_history``), as one record of the log.  What they do to the rows waits in memory (:mod:`held_object`) and is worked
-out at the next checkpoint only, once for whatever has changed often.  A store that finds records makes the same calls
-again; they do the same, for they depend on nothing but the rows, the calls before and the number of versions kept,
-which the record says.  Any change to what a call does to the rows needs a new log format.
-
-Trees and histories of the objects in use are held in memory as well.
+``set_history``, ``bury``), as one record of the log.  What they do to the rows waits in memory (:mod:`held_object`) and
+is worked out at the next checkpoint only, once for whatever has changed often.  A store that finds records makes the
+same calls again; they do the same, for they depend on nothing but the rows, the calls before and the number of versions
+kept, which the record says.  Any change to what a call does to the rows needs a new log format.
 """
 
 import struct
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from typing import Final
 
@@ -37,13 +28,12 @@ from qunfs.protocol.model.errors import (
     DataLost,
     LocalError,
     MalformedMessage,
+    ObjectBuried,
     ObjectDamaged,
     StorageError,
     VersionMissing,
 )
 from qunfs.protocol.model.history import (
-    LT_BYTES,
-    ZERO_HISTORY,
     ZERO_TIMESTAMP,
     Kind,
     LogicalTimestamp,
@@ -54,7 +44,11 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import Listed
 from qunfs.protocol.store.call_log import KEPT, LENGTH, calls_in
-from qunfs.protocol.store.held_object import HEAVY_BYTES, HeldObject
+from qunfs.protocol.store.census import page_of_ended
+from qunfs.protocol.store.forgetting import BYTES_PER_KEPT, NO_CHANGES, Forgetting
+from qunfs.protocol.store.held_object import AWAKE, HeldObject
+from qunfs.protocol.store.holdings import CACHED_VERSIONS as CACHED_VERSIONS
+from qunfs.protocol.store.holdings import Genesis as Genesis
 from qunfs.protocol.store.interface import (
     KEY_BYTES_MAX,
     NO_ROWS,
@@ -62,7 +56,6 @@ from qunfs.protocol.store.interface import (
     Changes,
     Difference,
     FlatChanges,
-    MemoryRows,
     Overlay,
     Redo,
     Rows,
@@ -70,57 +63,48 @@ from qunfs.protocol.store.interface import (
     end_of,
 )
 from qunfs.protocol.store.large_states import (
-    AREA_BYTES,
-    Areas,
     Ground,
     Row,
-    grounds_key,
-    unpack_grounds,
+)
+from qunfs.protocol.store.layout import (
+    AT_REST,
+    BURIED,
+    DAMAGED,
+    HEADER,
+    ID_END,
+    STATE,
+    key_of,
+    rows_after,
+    stamp,
+    written_ms,
 )
 from qunfs.protocol.store.migration import RELEASED_FORMAT, ReleasedRows
 from qunfs.protocol.store.object_list import page, page_of_histories
 from qunfs.protocol.store.version_tree import (
     Version,
-    VersionTree,
-    compose,
     flattened,
-    inverse,
-    path,
     record_answer,
     record_changes,
     record_parent,
 )
 
-Genesis = Mapping[int, Mapping[bytes, bytes]]
-"""The initial state of the few objects that have one."""
-
-CACHED_VERSIONS: Final = 400_000
-"""Versions, over all objects, whose place in the tree is held in memory: some 500 MB of objects with one each."""
-
-_UNMADE_MAX: Final = 64
-"""Cached objects that do not exist yet: one is looked up several times while it is being created."""
-FORMAT: Final = b"qunfs 4 "
+FORMAT: Final = b"qunfs 5 "
+_FORMAT_BEFORE: Final = b"qunfs 4 "
+"""Its rows are good as they are; its log was written with no bound on the bytes of old versions."""
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
 _NOTE: Final = b"n"
-_NOTHING: Final[Difference] = {}
-_NO_CHANGES: Final[FlatChanges] = []
 _FETCHED_MAX: Final = 256
 """Versions of which it is noted that others are fetching them."""
 _FETCHED_FOR: Final = 10_000
 """For how many commits such a note lasts: some seconds under load."""
-_NONE: Final[set[LogicalTimestamp]] = set()
-_OBJECT: Final = struct.Struct(">cQ")
-_ID_END: Final = _OBJECT.size
 _UNNEEDED_GROUNDS_MAX: Final = 1
 """How many states that were fetched, and that no history stands on, an object keeps apart beside the newest."""
-_UNLOGGED_BYTES: Final = 1024
-"""So much in memory that is not in the log counts as one more row that waits."""
 _ZERO_KIND: Final = Kind.ZERO
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class VersionStore:
+class VersionStore(Forgetting):
     """A :class:`StoreView` on rows that may hold a store already.
 
     Raises StorageError when the rows were made for another genesis or by another release.
@@ -129,51 +113,32 @@ class VersionStore:
     def __init__(
         self, rows: Rows, genesis: Genesis, limits: Limits = DEFAULT_LIMITS, cached_versions: int = CACHED_VERSIONS
     ) -> None:
-        self._rows = rows
-        self._limits = limits
-        self._kept_max = limits.versions_kept_per_object
+        super().__init__(rows, genesis, limits, cached_versions)
+        self.time_ms = 0
+        """What the next checkpoint notes as the time of the changes that it writes."""
         self._fetched: dict[tuple[int, LogicalTimestamp], int] = {}
         """Objects and the versions of theirs that others fetch part by part, and at which commit they last did."""
         self._commits = 0
-        self._cached_max = cached_versions
-        self._known: dict[int, HeldObject] = {}
-        self._eviction_queue: deque[HeldObject] = deque()
-        """The cached objects, the next to be evicted first.  One that is in use gets a second chance."""
-        self._unmade: dict[int, HeldObject] = {}
-        """Some that nobody has made."""
-        self._cached = 0
-        self._dirty: dict[int, HeldObject] = {}
-        """The objects of which something waits to be written."""
-        self._waiting = 0
-        """How many rows wait, at most; what else waits in memory and is not in the log counts as some more."""
-        self._areas = Areas(rows)
-        self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"x", b"y")}
-        """The objects that are out of use, since what is stored of them is damaged."""
-        self._unmarked: list[int] = []
-        """The damaged objects that are not yet marked as such in the rows."""
         self._calls: list[bytes] = []
         """What was called since the last commit, as the log has it."""
         self._notes: dict[bytes, bytes] = {}
         """Those that the rows do not have yet."""
         self._notes_wait = True
         """Whether they need not be durable yet."""
-        self._genesis = MemoryRows()
-        self._genesis_objects: Final = frozenset(genesis)
-        for obj, state in genesis.items():
-            for key, value in state.items():
-                self._genesis.put(_OBJECT.pack(b"r", obj) + key, value)
         initial = list(self._genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = FORMAT + digest
         found = self._rows.get(_META)
         if found is None:
-            self._rows.apply([(_META, expected), *initial])
-        elif found == RELEASED_FORMAT + digest:
-            self._rows = ReleasedRows(rows, _META, expected)
+            self._rows.apply([(_META, expected), self._census.row(), *initial])
+        elif found in (RELEASED_FORMAT + digest, _FORMAT_BEFORE + digest):
+            if found.startswith(RELEASED_FORMAT):
+                self._rows = ReleasedRows(rows, _META, expected)
+            self._bytes_per_kept = 1 << 30
             self._replay()
-            self.checkpoint()
-            self._rows = rows
-        elif not found.startswith((FORMAT, RELEASED_FORMAT)):
+            self._checkpoint([(_META, expected)], True)
+            self._rows, self._bytes_per_kept = rows, BYTES_PER_KEPT
+        elif not found.startswith((FORMAT, _FORMAT_BEFORE, RELEASED_FORMAT)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: go on with that one, or make a new cluster"
             )
@@ -197,7 +162,10 @@ class VersionStore:
 
     def _calls_again(self, record: bytes) -> None:
         self._kept_max = KEPT.unpack_from(record)[0]
-        for obj, lt, entry in calls_in(record):
+        for obj, lt, entry, buries in calls_in(record):
+            if buries:
+                VersionStore.bury(self, obj)
+                continue
             if obj in self.damaged:
                 continue
             try:
@@ -282,9 +250,11 @@ class VersionStore:
         return self._rows.has_room(self._areas.pending + size)
 
     def build(self, obj: int) -> Building:
-        prefix = _OBJECT.pack(b"r", obj)
+        if self._is_buried(obj):
+            raise ObjectBuried(obj)
+        prefix = key_of(STATE, obj)
         initial = self._genesis.scan(prefix, end_of(prefix))
-        return self._areas.begin({key[_ID_END:]: value for key, value in initial})
+        return self._areas.begin({key[ID_END:]: value for key, value in initial}, obj)
 
     def extend(self, building: Building, rows: Iterable[Row]) -> None:
         self._areas.extend(building, rows)
@@ -301,26 +271,10 @@ class VersionStore:
         if len(unneeded) > _UNNEEDED_GROUNDS_MAX:
             self._leave(known, min(unneeded, key=_by_version))
         version = known.tree.add_root(lt)
-        self._waiting += known.record(version, version.wire, answer, _NO_CHANGES)
+        self._waiting += known.record(version, version.wire, answer, NO_CHANGES)
         known.apart += (Ground(building.prefix, version, version, building.rows, []),)
         self._count_in(known, version)
         self._areas.finish(building)
-
-    def _is_needed(self, known: HeldObject, ground: Ground) -> bool:
-        versions = known.tree.versions
-        return any(versions[record.src].top() is ground.root for record in (known.history.base, known.history.head))
-
-    def _leave(self, known: HeldObject, ground: Ground) -> None:
-        """Forget a ground and all of its versions."""
-        tree = known.tree
-        gone = [version for version in tree.versions.values() if version.top() is ground.root]
-        for version in gone:
-            del tree.versions[version.lt]
-            self._waiting += known.forget(version)
-        tree.held = sorted(tree.versions)
-        known.apart = tuple([other for other in known.apart if other is not ground])
-        self._cached -= len(gone)
-        self._areas.give_up(ground.prefix)
 
     def _add(
         self,
@@ -396,6 +350,8 @@ class VersionStore:
                 self._leave(known, ground)
         if len(tree.held) - known.recorded > self._kept_max:
             self._collect(known)
+        if tree.size > self._kept_max * self._bytes_per_kept:
+            self._collect_old(known, self._kept_max * self._bytes_per_kept)
 
     def _follow_head(self, known: HeldObject, old: Version) -> None:
         """Change the object's rows from the state of the old head to that of the new one."""
@@ -406,17 +362,6 @@ class VersionStore:
         before = len(rows)
         rows.update(known.redo if head is known.added and head.parent is old else self._way(known, old, head))
         self._waiting += len(rows) - before
-
-    def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
-        """What is to be put into the rows where another version becomes the head."""
-        changes = self._changes(known, start, end)
-        self._waiting += _size(changes) // _UNLOGGED_BYTES
-        return {key: after for key, (_, after) in changes.items()}
-
-    def _mark_dirty(self, known: HeldObject) -> None:
-        known.dirty = True
-        self._dirty[known.obj] = known
-        self._waiting += 1  # its header
 
     def difference(
         self, obj: int, base: LogicalTimestamp, target: LogicalTimestamp, after: bytes, limit_bytes: int
@@ -474,14 +419,63 @@ class VersionStore:
         self._notes_wait = not self._notes
 
     def histories(self, after: int, most: int) -> tuple[list[tuple[int, bytes]], bool]:
-        return page_of_histories(self._rows, self._dirty, self.damaged, after, most)
+        return page_of_histories(self._rows, self._dirty, self.damaged, after, most, self._buried)
 
     def roll(self, after: int, most: int) -> tuple[list[Listed], bool]:
         while True:
             try:
-                return page(self._rows, self._dirty, self.damaged, after, most)
+                return page(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
             except ObjectDamaged as error:
                 self._damage(error.obj)
+
+    def ended(self, after: int, most: int) -> tuple[list[tuple[int, int]], bool]:
+        return page_of_ended(self._rows, self._dirty, {*self.damaged, *self._buried}, after, most)
+
+    def census(self) -> dict[str, int]:
+        return self._census.after(self._rows, self._dirty.values(), len(self._rested), []).told()
+
+    def bury(self, obj: int) -> None:
+        if not self._is_buried(obj):
+            self._bury(obj)
+            self._calls.append(key_of(BURIED, obj))
+
+    def _is_buried(self, obj: int) -> bool:
+        return obj in self._buried or self._rows.get(key_of(BURIED, obj)) is not None
+
+    def awake(self, after: int, most: int) -> tuple[list[tuple[int, int]], int | None]:
+        """Of the next headers, the objects that do not rest and when each was written; the last id, None at the end."""
+        headers = list(rows_after(self._rows, HEADER, after, most))
+        found = [(obj, written_ms(header)) for obj, header in headers if not header.startswith(AT_REST)]
+        return found, headers[-1][0] if len(headers) == most else None
+
+    def rest(self, objects: Iterable[int]) -> None:
+        self.flush()
+        for obj in objects:
+            self.rest_soon(obj)
+        self.flush()
+
+    def rest_soon(self, obj: int) -> None:
+        """Have an object rest with the next checkpoint, unless it has changed since the last or is used until then."""
+        if obj in self._dirty or obj in self._rested:
+            return
+        try:
+            known = self._known.get(obj) or self._load(obj)
+            if known.lies != AWAKE:
+                return
+            has_grounds = len(known.apart) > 0
+            self._rested[obj] = self._rest(known)
+        except ObjectDamaged:
+            return
+        if has_grounds:  # what it has given up cannot be had back
+            self.checkpoint()
+
+    def about_to_rest(self) -> int:
+        """How many objects rest with the next checkpoint."""
+        return len(self._rested)
+
+    def has_leftovers(self) -> bool:
+        """Whether there are rows of no use, of which each checkpoint clears some away."""
+        return self._areas.has_useless()
 
     def commit(self) -> None:
         self._write()
@@ -498,15 +492,31 @@ class VersionStore:
         else:
             self.checkpoint()
 
+    def flush(self) -> None:
+        """A checkpoint, if there is anything to write."""
+        if self._dirty or self._buried or self._rested or self._unmarked or self._areas.urgent or not self._notes_wait:
+            self.checkpoint()
+
     def checkpoint(self) -> None:
         """Make everything so far durable, in the rows; the log may begin anew.  Raises StorageError."""
-        headers: list[Row] = []
+        self._checkpoint([])
+
+    def _checkpoint(self, headers: list[Row], is_first: bool = False) -> None:
         states: list[Row] = []
         records: list[Row] = []
         dirty, self._dirty, self._waiting = self._dirty, {}, 0
+        before, self._census = self._census, self._census.after(self._rows, dirty.values(), len(self._rested), headers)
+        if is_first or self._buried or self._census.row() != before.row():
+            headers.append(self._census.row())
+        if self._buried or self._rested:
+            self._all_plain = False
+        written = stamp(self.time_ms)
         for obj in sorted(dirty):
-            dirty[obj].take_rows(headers, states, records)
-        headers += [(_OBJECT.pack(b"x", obj), b"") for obj in self._unmarked]
+            dirty[obj].take_rows(headers, states, records, written)
+        for rows in (*self._buried.values(), *self._rested.values()):
+            records += rows
+        self._buried, self._rested = {}, {}
+        headers += [(key_of(DAMAGED, obj), b"") for obj in self._unmarked]
         headers += [(_NOTE + name, value) for name, value in self._notes.items()]
         self._unmarked, self._notes, self._notes_wait = [], {}, True
         try:
@@ -517,208 +527,7 @@ class VersionStore:
             self._eviction_queue.clear()
             raise
         self._calls = []
-
-    def _load(self, obj: int, making: bool = False) -> HeldObject:
-        if obj in self.damaged:
-            raise ObjectDamaged(obj)
-        known = self._dirty.get(obj) or self._unmade.pop(obj, None)
-        if known is None:
-            prefix = _OBJECT.pack(b"r", obj)
-            header = self._rows.get(b"o" + prefix[1:])
-            if header is None:
-                stored = obj in self._genesis_objects
-                known = HeldObject(obj, prefix, ZERO_HISTORY, VersionTree(ZERO_TIMESTAMP), stored)
-            else:
-                known = self._read(obj, prefix, header)
-        if not (making or known.stored or known.dirty):  # anybody can ask for any number of these
-            if len(self._unmade) >= _UNMADE_MAX:
-                self._unmade.clear()
-            self._unmade[obj] = known
-            return known
-        self._known[obj] = known
-        self._eviction_queue.append(known)
-        self._cached += len(known.tree.held)
-        if self._cached > self._cached_max:
-            self._forget(known)
-        return known
-
-    def _forget(self, spared: HeldObject) -> None:
-        """Let go of objects that have not been opened for long, until few enough versions are held."""
-        queue = self._eviction_queue
-        while self._cached > self._cached_max and len(queue) > 1:
-            known = queue.popleft()
-            if known.used or known is spared:
-                known.used = False
-                queue.append(known)
-                continue
-            del self._known[known.obj]
-            self._cached -= len(known.tree.held)
-            if known.dirty:  # which keeps it until the next checkpoint
-                self._waiting += len(known.tree.held)
-
-    def _read(self, obj: int, prefix: bytes, header: bytes) -> HeldObject:
-        records = b"v" + prefix[1:]
-        parents: list[tuple[LogicalTimestamp, LogicalTimestamp]] = []
-        heavy: list[LogicalTimestamp] = []
-        try:
-            history = parse_history_untrusted(header[LT_BYTES:], obj)
-            tree = VersionTree(unpack_timestamp(header))
-            grounds = self._rows.get(grounds_key(obj))
-            apart = [] if grounds is None else unpack_grounds(grounds)
-            for _, root, _ in apart:
-                tree.add_root(root)
-            for key, record in self._rows.scan(records, records + b"\xff" * (LT_BYTES + 1)):
-                lt = unpack_timestamp(key, _ID_END)
-                if lt in tree.versions:  # a root
-                    tree.versions[lt].stored = True
-                else:
-                    parents.append((lt, record_parent(record)))
-                if len(record) > HEAVY_BYTES:
-                    heavy.append(lt)
-            tree.load(parents)
-            known = HeldObject(obj, prefix, history, tree, stored=True)
-            if grounds is not None:
-                known.prefix, known.moved = grounds[:AREA_BYTES], True
-                known.apart = tuple(
-                    [Ground(area, tree.versions[root], tree.versions[at], {}, []) for area, root, at in apart]
-                )
-        except (MalformedMessage, VersionMissing, KeyError, struct.error) as error:
-            raise self._damage(obj) from error
-        for lt, _ in parents:
-            tree.versions[lt].stored = True
-        for lt in heavy:
-            tree.versions[lt].heavy = True
-        return known
-
-    def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
-        if lt == ZERO_TIMESTAMP:
-            rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
-            return Overlay(rows, _OBJECT.pack(b"r", known.obj), _NOTHING, known.tree.versions.get(lt))
-        rows = self._rows if known.stored else NO_ROWS
-        version = known.head
-        if lt == version.lt:
-            return Overlay(rows, known.prefix, known.rows, version, known.keys)
-        version = self._find(known, lt)
-        ground = known.ground_of(version) if known.apart else None
-        if ground is not None:
-            under = dict(ground.rows)
-            under.update(self._way(known, ground.at, version))
-            return Overlay(self._rows, ground.prefix, under, version)
-        under = dict(known.rows)
-        under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
-        return Overlay(rows, known.prefix, under, version)
-
-    def _find(self, known: HeldObject, lt: LogicalTimestamp) -> Version:
-        version = known.tree.versions.get(lt)
-        if version is None:
-            raise VersionMissing(f"object {known.obj:016x} has no version {lt}")
-        return version
-
-    def _changes(self, known: HeldObject, start: Version, end: Version) -> Changes:
-        """The net changes from one version to another."""
-        undo, redo = path(start, end)
-        changes: Changes = {}
-        for version in undo:
-            changes = compose(changes, inverse(self._changes_of(known, version)))
-        for version in redo:
-            changes = compose(changes, self._changes_of(known, version))
-        return changes
-
-    def _changes_of(self, known: HeldObject, version: Version) -> Changes:
-        """A version's changes against its parent."""
-        record = self._record(known, version)
-        try:
-            return record_changes(record)
-        except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
-            raise self._damage(known.obj) from error
-
-    def _answer_of(self, known: HeldObject, version: Version) -> bytes:
-        record = self._record(known, version)
-        try:
-            return record_answer(record)
-        except struct.error as error:
-            raise self._damage(known.obj) from error
-
-    def _record(self, known: HeldObject, version: Version) -> bytes:
-        record = version.record or self._rows.get(known.record_prefix + version.wire)
-        if record is None:
-            raise self._damage(known.obj)
-        return record
-
-    def _damage(self, obj: int) -> ObjectDamaged:
-        """Take an object out of use for good, with all that was to be written: it might come back older than it was."""
-        known = self._known.pop(obj, None)
-        if known is not None:
-            self._eviction_queue.remove(known)
-            self._cached -= len(known.tree.held)
-        self._dirty.pop(obj, None)
-        self.damaged.add(obj)
-        self._unmarked.append(obj)
-        return ObjectDamaged(obj)
-
-    def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
-        """Drop the oldest versions outside the history until there are few enough; ``spared`` was just added."""
-        held = known.tree.held
-        safe = _NONE if spared is None else _needed_soon(spared, known.history)
-        excess = len(held) - known.recorded - len(safe) - self._kept_max
-        if excess <= 0:
-            return
-        if excess == 1 and not known.apart and held[0] < known.history.base.src and held[0] not in safe:
-            self._drop(known, known.tree.versions[held[0]])
-            return
-        needed = _needed_by(known.history) | safe
-        versions = known.tree.versions
-        spare = [versions[lt] for lt in held if lt not in needed]
-        if known.apart:  # other grounds go as a whole
-            spare = [version for version in spare if version.top() is known.tree.root]
-        for version in spare[:excess]:
-            self._drop(known, version)
-
-    def _drop(self, known: HeldObject, version: Version) -> None:
-        """Take a version other than the head out of the tree; its children move to its parent or to each other."""
-        tree, children, parent = known.tree, version.children, version.parent
-        if parent is None and len(children) == 1:  # the usual one
-            heir = children[0]
-            tree.shift_root(heir)
-            self._lighten(known, heir)
-        else:
-            way: Changes = {}
-            if parent is None:
-                parent = next(heir for heir in known.head.ancestry() if heir.parent is version)
-                children = tuple(child for child in children if child is not parent)
-                way = inverse(self._changes_of(known, parent))
-                tree.move(parent, None)
-                self._lighten(known, parent)
-            elif children:
-                way = self._changes_of(known, version)
-            known.added = None  # which may get another parent
-            for child in children:
-                answer, changes = self._answer_of(known, child), compose(way, self._changes_of(known, child))
-                tree.move(child, parent)
-                self._waiting += known.record(child, parent.wire, answer, flattened(changes))
-                self._waiting += (_size(changes) + len(answer)) // _UNLOGGED_BYTES
-            tree.remove(version)
-        self._cached -= 1
-        self._waiting += known.forget(version)
-
-    def _lighten(self, known: HeldObject, root: Version) -> None:
-        """The changes of what has become the root mean nothing any more."""
-        if root.heavy:
-            answer = self._answer_of(known, root)
-            self._waiting += known.record(root, root.wire, answer, _NO_CHANGES) + len(answer) // _UNLOGGED_BYTES
-
-
-def _needed_by(history: ReplicaHistory) -> set[LogicalTimestamp]:
-    """The versions of a history are never collected."""
-    return {record.src for record in history.records}
-
-
-def _needed_soon(added: Version, history: ReplicaHistory) -> set[LogicalTimestamp]:
-    """A new version is about to enter the history, and its parent may be about to become the base."""
-    needed = {added.lt}
-    if added.parent is not None and not history.holds(added.parent.lt):
-        needed.add(added.parent.lt)
-    return needed
+        self._forget(None)
 
 
 def _new_values(
@@ -727,10 +536,6 @@ def _new_values(
     """Key and value after; no generator expression, which compiled code would work out to the end at once."""
     for key, _, value in differences:
         yield key, value
-
-
-def _size(changes: Changes) -> int:
-    return sum([len(key) + len(before or b"") + len(after or b"") for key, (before, after) in changes.items()])
 
 
 def _by_version(ground: Ground) -> LogicalTimestamp:

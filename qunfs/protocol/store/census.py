@@ -1,0 +1,89 @@
+"""How many objects a store has of each kind, and which of them are final: kept up with each checkpoint."""
+
+import struct
+from collections.abc import Container, Iterable, Mapping
+from typing import Final
+
+from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.store.held_object import AWAKE, NOWHERE, HeldObject
+from qunfs.protocol.store.interface import Rows, end_of
+from qunfs.protocol.store.large_states import Row
+from qunfs.protocol.store.layout import ENDED, HEADER, key_of, rows_after
+
+_COUNTS: Final = b"c"
+_PACKED: Final = struct.Struct(">qqqq")
+_TIME_BYTES: Final = 8
+
+
+class Census:
+    """Objects that have rows, those of them that are final and those that rest, and tombstones."""
+
+    def __init__(self, objects: int, dead: int, resting: int, tombstones: int) -> None:
+        self.objects, self.dead, self.resting, self.tombstones = objects, dead, resting, tombstones
+
+    def after(self, rows: Rows, dirty: Iterable[HeldObject], rested: int, index: list[Row]) -> "Census":
+        """What it is once changed objects are written and so many others rest; adds what changes in the index."""
+        objects, dead, resting = self.objects, self.dead, self.resting + rested
+        for known in dirty:
+            if known.lies == NOWHERE:
+                objects += 1
+            elif known.lies != AWAKE:
+                resting -= 1
+            if _may_have_ended(known):
+                key = key_of(ENDED, known.obj)
+                before, now = rows.get(key), _final(rows, known)
+                if before != now:
+                    index.append((key, now))
+                    dead += int(before is None) - int(now is None)
+        return Census(objects, dead, resting, self.tombstones)
+
+    def row(self) -> Row:
+        """As it is stored."""
+        return _COUNTS, _PACKED.pack(self.objects, self.dead, self.resting, self.tombstones)
+
+    def told(self) -> dict[str, int]:
+        """As a replica's status has it."""
+        return {
+            "live_objects": self.objects - self.dead,
+            "dead_objects": self.dead,
+            "tombstones": self.tombstones,
+            "resting_objects": self.resting,
+        }
+
+
+def read_census(rows: Rows) -> Census:
+    """That of some rows.  Those of earlier formats are counted: they have neither final nor resting objects."""
+    packed = rows.get(_COUNTS)
+    if packed is not None and len(packed) == _PACKED.size:
+        objects, dead, resting, tombstones = _PACKED.unpack(packed)
+        return Census(objects, dead, resting, tombstones)
+    objects = 0
+    for _ in rows.scan(HEADER, end_of(HEADER)):
+        objects += 1
+    return Census(objects, 0, 0, 0)
+
+
+def page_of_ended(
+    rows: Rows, waiting: Mapping[int, HeldObject], unusable: Container[int], after: int, most: int
+) -> tuple[list[tuple[int, int]], bool]:
+    """The final objects with the next higher ids, each with its time, and whether there are more."""
+    changed = {obj: _final(rows, known) for obj, known in waiting.items() if obj > after and _may_have_ended(known)}
+    found = {obj: time for obj, time in changed.items() if time is not None}
+    stored = 0
+    for obj, time in rows_after(rows, ENDED, after, 1 << 62):
+        if obj not in changed and obj not in unusable:
+            found[obj] = time
+            stored += 1
+            if stored > most:
+                break
+    return [(obj, int.from_bytes(found[obj], "big")) for obj in sorted(found)[:most]], len(found) > most
+
+
+def _may_have_ended(known: HeldObject) -> bool:
+    """Whether the head may differ in this from what the index says."""
+    return known.moved or FINAL_KEY in known.rows
+
+
+def _final(rows: Rows, known: HeldObject) -> bytes | None:
+    time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
+    return None if time is None else time[:_TIME_BYTES]

@@ -1,0 +1,219 @@
+"""The objects that a store holds in memory: reading them and their versions from the rows, and letting go of them.
+
+The lowest of a store's three layers.  :mod:`forgetting` drops what is not needed, and :mod:`versions` adds and logs.
+"""
+
+import struct
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Final
+
+import msgpack
+from mypy_extensions import mypyc_attr
+
+from qunfs.protocol.model.errors import (
+    MalformedMessage,
+    ObjectBuried,
+    ObjectDamaged,
+    VersionMissing,
+)
+from qunfs.protocol.model.history import (
+    ZERO_TIMESTAMP,
+    LogicalTimestamp,
+)
+from qunfs.protocol.store.held_object import IN_ONE_ROW, NOWHERE, HeldObject
+from qunfs.protocol.store.interface import (
+    NO_ROWS,
+    Changes,
+    Difference,
+    MemoryRows,
+    Overlay,
+    Rows,
+    end_of,
+)
+from qunfs.protocol.store.large_states import (
+    Row,
+)
+from qunfs.protocol.store.layout import (
+    DAMAGED,
+    STATE,
+    key_of,
+)
+from qunfs.protocol.store.loading import are_all_plain, load
+from qunfs.protocol.store.version_tree import (
+    Version,
+    compose,
+    inverse,
+    path,
+    record_answer,
+    record_changes,
+)
+
+Genesis = Mapping[int, Mapping[bytes, bytes]]
+"""The initial state of the few objects that have one."""
+
+CACHED_VERSIONS: Final = 50_000
+"""Versions, over all objects, whose place in the tree is held in memory: some 60 MB of objects with one each."""
+UNLOGGED_BYTES: Final = 1024
+"""So much in memory that is not in the log counts as one more row that waits."""
+_UNMADE_MAX: Final = 64
+"""Cached objects that do not exist yet: one is looked up several times while it is being created."""
+_NOTHING: Final[Difference] = {}
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class Holdings:
+    """The objects in use, and what waits to be written of others."""
+
+    def __init__(self, rows: Rows, genesis: Genesis, cached_versions: int) -> None:
+        self._rows = rows
+        self._all_plain = are_all_plain(rows)
+        self._cached_max = cached_versions
+        self._known: dict[int, HeldObject] = {}
+        self._eviction_queue: OrderedDict[int, HeldObject] = OrderedDict()
+        """The cached objects, the next to be evicted first.  One that is in use gets a second chance."""
+        self._unmade: dict[int, HeldObject] = {}
+        """Some that nobody has made."""
+        self._cached = 0
+        self._dirty: dict[int, HeldObject] = {}
+        """The objects of which something waits to be written."""
+        self._buried: dict[int, list[Row]] = {}
+        """Those whose tombstone waits, each with what changes in the rows."""
+        self._rested: dict[int, list[Row]] = {}
+        """The same of those that come to rest with the next checkpoint, unless they are used before."""
+        self._waiting = 0
+        """How many rows wait, at most; what else waits in memory and is not in the log counts as some more."""
+        self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(DAMAGED, end_of(DAMAGED))}
+        """The objects that are out of use, since what is stored of them is damaged."""
+        self._unmarked: list[int] = []
+        """The damaged objects that are not yet marked as such in the rows."""
+        self._genesis = MemoryRows()
+        self._genesis_objects: Final = frozenset(genesis)
+        for obj, state in genesis.items():
+            for key, value in state.items():
+                self._genesis.put(key_of(STATE, obj) + key, value)
+
+    def _load(self, obj: int, making: bool = False) -> HeldObject:
+        if obj in self.damaged:
+            raise ObjectDamaged(obj)
+        known = self._dirty.get(obj) or self._unmade.pop(obj, None) or self._read(obj)
+        if not (making or known.stored or known.dirty or known.lies != NOWHERE):  # anybody can ask for any number
+            if len(self._unmade) >= _UNMADE_MAX:
+                self._unmade.clear()
+            self._unmade[obj] = known
+            return known
+        self._known[obj] = self._eviction_queue[obj] = known
+        self._cached += len(known.tree.held) + known.ballast
+        if self._cached > self._cached_max:
+            self._forget(known)
+        return known
+
+    def _read(self, obj: int) -> HeldObject:
+        if obj in self._buried:
+            raise ObjectBuried(obj)
+        if obj in self._rested:  # the log says nothing of that, so it can go on only from the rows as they are
+            self._waiting -= len(self._rested.pop(obj))
+        try:
+            return load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
+        except MalformedMessage as error:
+            raise self._damage(obj) from error
+
+    def _forget(self, spared: HeldObject | None) -> None:
+        """Let go of objects that have not been opened for long, until few enough versions are held."""
+        queue = self._eviction_queue
+        while self._cached > self._cached_max and len(queue) > 1:
+            known = queue[next(iter(queue))]
+            if known.used or known is spared:
+                known.used = False
+                queue.move_to_end(known.obj)
+                continue
+            self._evict(known.obj)
+            if known.dirty:  # which keeps it until the next checkpoint
+                self._waiting += len(known.tree.held)
+
+    def _evict(self, obj: int) -> None:
+        known = self._known.pop(obj, None)
+        if known is not None:
+            del self._eviction_queue[obj]
+            self._cached -= len(known.tree.held) + known.ballast
+
+    def _mark_dirty(self, known: HeldObject) -> None:
+        known.dirty = True
+        self._dirty[known.obj] = known
+        self._waiting += 1  # its header
+        if known.lies == IN_ONE_ROW:  # all of it is to be written out again
+            self._waiting += 1 + len(known.rows) + len(known.tree.held)
+
+    def _damage(self, obj: int) -> ObjectDamaged:
+        """Take an object out of use for good, with all that was to be written: it might come back older than it was."""
+        self._evict(obj)
+        self._dirty.pop(obj, None)
+        self.damaged.add(obj)
+        self._unmarked.append(obj)
+        return ObjectDamaged(obj)
+
+    def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
+        if lt == ZERO_TIMESTAMP:
+            rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
+            return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
+        rows = self._rows if known.stored else NO_ROWS
+        version = known.head
+        if lt == version.lt:
+            return Overlay(rows, known.prefix, known.rows, version, known.keys)
+        version = self._find(known, lt)
+        ground = known.ground_of(version) if known.apart else None
+        if ground is not None:
+            under = dict(ground.rows)
+            under.update(self._way(known, ground.at, version))
+            return Overlay(self._rows, ground.prefix, under, version)
+        under = dict(known.rows)
+        under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
+        return Overlay(rows, known.prefix, under, version)
+
+    def _find(self, known: HeldObject, lt: LogicalTimestamp) -> Version:
+        version = known.tree.versions.get(lt)
+        if version is None:
+            raise VersionMissing(f"object {known.obj:016x} has no version {lt}")
+        return version
+
+    def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
+        """What is to be put into the rows where another version becomes the head."""
+        changes = self._changes(known, start, end)
+        self._waiting += size_of(changes) // UNLOGGED_BYTES
+        return {key: after for key, (_, after) in changes.items()}
+
+    def _changes(self, known: HeldObject, start: Version, end: Version) -> Changes:
+        """The net changes from one version to another."""
+        undo, redo = path(start, end)
+        changes: Changes = {}
+        for version in undo:
+            changes = compose(changes, inverse(self._changes_of(known, version)))
+        for version in redo:
+            changes = compose(changes, self._changes_of(known, version))
+        return changes
+
+    def _changes_of(self, known: HeldObject, version: Version) -> Changes:
+        """A version's changes against its parent."""
+        record = self._record(known, version)
+        try:
+            return record_changes(record)
+        except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
+            raise self._damage(known.obj) from error
+
+    def _answer_of(self, known: HeldObject, version: Version) -> bytes:
+        record = self._record(known, version)
+        try:
+            return record_answer(record)
+        except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
+            raise self._damage(known.obj) from error
+
+    def _record(self, known: HeldObject, version: Version) -> bytes:
+        record = version.record or self._rows.get(known.record_prefix + version.wire)
+        if record is None:
+            raise self._damage(known.obj)
+        return record
+
+
+def size_of(changes: Changes) -> int:
+    """The bytes of some changes."""
+    return sum([len(key) + len(before or b"") + len(after or b"") for key, (before, after) in changes.items()])

@@ -1,0 +1,90 @@
+"""From the rows of one object to what is held of it in memory."""
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, ObjectBuried, VersionMissing
+from qunfs.protocol.model.history import (
+    LT_BYTES,
+    ZERO_HISTORY,
+    ZERO_TIMESTAMP,
+    LogicalTimestamp,
+    parse_history_untrusted,
+    unpack_timestamp,
+)
+from qunfs.protocol.store.held_object import AWAKE, IN_ONE_ROW, TRIMMED, HeldObject
+from qunfs.protocol.store.interface import Rows, end_of
+from qunfs.protocol.store.large_states import AREA_BYTES, Ground, grounds_key, unpack_grounds
+from qunfs.protocol.store.layout import AT_REST, BURIED, HEADER, ID_END, PACKED, RECORDS, STATE, bare, key_of
+from qunfs.protocol.store.resting import unpack_resting
+from qunfs.protocol.store.version_tree import VersionTree, record_parent
+
+_BYTES_PER_VERSION: Final = 1024
+"""About what the place of a version takes in memory."""
+
+
+def load(rows: Rows, obj: int, in_genesis: bool, all_plain: bool) -> HeldObject:
+    """An object as the rows have it.  Raises ObjectBuried, and MalformedMessage where they are damaged."""
+    prefix = key_of(STATE, obj)
+    name = prefix[1:]
+    try:
+        header = rows.get(HEADER + name)
+        if header is not None:
+            return _from_plain_rows(rows, obj, prefix, header)
+        packed = None if all_plain else rows.get(PACKED + name)
+        if packed is not None:
+            return _from_one_row(obj, prefix, packed)
+    except (VersionMissing, LocalError, KeyError, struct.error) as error:
+        raise MalformedMessage("its rows do not fit together") from error
+    if not all_plain and rows.get(BURIED + name) is not None:
+        raise ObjectBuried(obj)
+    return HeldObject(obj, prefix, ZERO_HISTORY, VersionTree(ZERO_TIMESTAMP), in_genesis)
+
+
+def are_all_plain(rows: Rows) -> bool:
+    """Whether no object lies in one row or is buried, so that one without a header need not be looked for."""
+    return all(next(rows.scan(kind, end_of(kind)), None) is None for kind in (PACKED, BURIED))
+
+
+def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> HeldObject:
+    header, records = bare(stamped), key_of(RECORDS, obj)
+    tree = VersionTree(unpack_timestamp(header))
+    grounds = rows.get(grounds_key(obj))
+    apart = [] if grounds is None else unpack_grounds(grounds)
+    for _, root, _ in apart:
+        tree.add_root(root)
+    _grow(tree, rows.scan(records, end_of(records)), True)
+    known = HeldObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj), tree, stored=True)
+    known.lies = TRIMMED if stamped.startswith(AT_REST) else AWAKE
+    if grounds is not None:
+        known.prefix, known.moved = grounds[:AREA_BYTES], True
+        known.apart = tuple([Ground(area, tree.versions[root], tree.versions[at], {}, []) for area, root, at in apart])
+    return known
+
+
+def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
+    """It is held like one that was never written: its next change writes all of its rows."""
+    header, state, records = unpack_resting(row)
+    tree = VersionTree(unpack_timestamp(header))
+    _grow(tree, records.items(), False)
+    known = HeldObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj), tree, stored=False)
+    known.rows.update(state)
+    known.lies = IN_ONE_ROW
+    known.ballast = 1 + len(state) // 8 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
+    return known
+
+
+def _grow(tree: VersionTree, records: Iterable[tuple[bytes, bytes]], stored: bool) -> None:
+    """Give a tree that has its roots the versions of some records, which are rows or else stay in memory."""
+    parents: list[tuple[LogicalTimestamp, LogicalTimestamp]] = []
+    for key, record in records:
+        lt = unpack_timestamp(key, ID_END if stored else 0)
+        version = tree.versions.get(lt)
+        if version is None:
+            version = tree.add_root(lt)
+            parents.append((lt, record_parent(record)))
+        tree.weigh(version, record)
+        version.stored, version.record = stored, None if stored else record
+    for lt, parent in parents:
+        tree.move(tree.versions[lt], tree.versions[parent])
