@@ -12,7 +12,8 @@ import qunfs.objects.naming
 import qunfs.objects.rename  # noqa: F401 - the methods of both have to be registered first
 from qunfs.objects.argument_types import fields, one_of, shape_of
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.state import RECEIPT_ORDER_ROWS, RECEIPT_ROWS, RECEIPTS_ROW
+from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPT_ORDER_ROWS, RECEIPT_ROWS, RECEIPTS_ROW
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 
 ONCE: Final = "once."
@@ -36,6 +37,8 @@ METHODS: Final = {
 
 _DROPPED_MAX: Final = 4
 """Old receipts that go with each new one."""
+_CLOCKS_APART_NS: Final = 2 * DEFAULT_LIMITS.client_time_window_ns
+"""One client's clock may be ahead of the replicas', and another's behind."""
 _TAGGED: Final = fields(bytes, tuple)
 _ID: Final = one_of(int)
 _TAG_AND_TIME: Final = fields(bytes, int)
@@ -71,19 +74,57 @@ def _is_old(row: bytes, now: int) -> bool:
     return made + KEPT_NS < now
 
 
-def _keep(view: ObjectView, key: bytes, answer: bytes, now: int) -> None:
-    span = view.get(RECEIPTS_ROW)
-    first, end = (0, 0) if span is None else _SPAN.unpack(span)
-    for _ in range(_DROPPED_MAX):
+def _is_spent(row: bytes, now: int) -> bool:
+    """Whether it is old by every clock that replicas admit."""
+    return _is_old(row, now - _CLOCKS_APART_NS)
+
+
+def _span(view: ObjectView) -> tuple[int, int]:
+    """The numbers of the oldest receipt and of the next."""
+    row = view.get(RECEIPTS_ROW)
+    span: tuple[int, int] = (0, 0) if row is None else _SPAN.unpack(row)
+    return span
+
+
+def _drop(view: ObjectView, first: int, kept_from: int, now: int, most: int) -> int:
+    """Drop the oldest receipts while they are spent or come before ``kept_from``; the number of the first left."""
+    for _ in range(most):
         place = RECEIPT_ORDER_ROWS + _WORD.pack(first)
         oldest = view.get(place)
-        if oldest is None or (end - first < KEPT and not _is_old(oldest, now)):
+        if oldest is None or (first >= kept_from and not _is_spent(oldest, now)):
             break
         made, its_key = oldest[:_WORD_BYTES], oldest[_WORD_BYTES:]
         if (view.get(its_key) or b"").startswith(made):  # or the tag has been used again since
             view.delete(its_key)
         view.delete(place)
         first += 1
+    return first
+
+
+def sweep(view: ObjectView, now: int) -> None:
+    """Drop the spent receipts of an update's home, whatever the update is."""
+    first, end = _span(view)
+    if first == end:
+        return
+    first = _drop(view, first, first, now, KEPT)
+    if first == end:
+        view.delete(RECEIPTS_ROW)
+    else:
+        view.put(RECEIPTS_ROW, _SPAN.pack(first, end))
+
+
+REGISTRY.sweepers.append(sweep)
+
+
+def spent_bytes(view: ObjectView, now: int) -> int:
+    """The size of the receipts that are of no use to anybody."""
+    rows = view.scan(RECEIPT_ORDER_ROWS, AFTER_RECEIPT_ROWS)
+    return sum([len(key) + len(row) for key, row in rows if _is_spent(row, now)])
+
+
+def _keep(view: ObjectView, key: bytes, answer: bytes, now: int) -> None:
+    first, end = _span(view)
+    first = _drop(view, first, end - KEPT + 1, now, _DROPPED_MAX)
     view.put(key, _WORD.pack(now) + answer)
     view.put(RECEIPT_ORDER_ROWS + _WORD.pack(end), _WORD.pack(now) + key)
     view.put(RECEIPTS_ROW, _SPAN.pack(first, end + 1))

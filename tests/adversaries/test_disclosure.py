@@ -104,6 +104,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "lease.recall": (one, 1),
         "once.find": (one, (TAG, 0)),
         "fsck.rows": (one, (b"", 10_000)),
+        "fsck.outdated": (one, 1 << 62),
         "fsck.names": ((DIR, obj), (obj, ((DIR, b"link"),))),
         "fsck.unbind": ((DIR, obj), (DIR, b"link", obj, 0, b"")),
         "fsck.reparent": ((ROOT, obj, TOPOLOGY), (ROOT, b"home", obj, 0, 0)),

@@ -55,7 +55,7 @@ async def test_a_receipt_of_da8b71c_is_honoured_and_goes_when_it_is_old(site):
     site.state.now, before = THEN, site.state.dump()
     assert (await make_directory(site)).handle.hex() == MADE
     assert site.state.dump() == before
-    site.state.now += 301 * 10**9
+    site.state.now += 1501 * 10**9
     await make_directory(site, xid=8)
     assert RECEIPT.keys() & {key.hex() for key, _ in rows_of(site.state)} == {"006f70"}
 

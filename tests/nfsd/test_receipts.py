@@ -52,11 +52,19 @@ async def test_they_are_honoured_for_five_minutes(bench):
 
 async def test_old_ones_go_with_later_calls_and_spare_a_tag_that_is_used_again(bench):
     await leave(bench, 8)
-    bench.state.now += 301 * SECOND
+    bench.state.now += 1501 * SECOND
     made = await tagged(bench, 7).mkdir(ALICE, ROOT, b"d")
     assert await rename_on(bench, 8) is OK
     assert len(rows_of(bench.state)) == 1 + 2 * 2
     assert await tagged(bench, 7).mkdir(ALICE, ROOT, b"d") == made
+
+
+async def test_a_clock_that_is_ahead_drops_none_that_one_behind_would_honour(bench):
+    await leave(bench, 1)
+    bench.state.now += 1499 * SECOND
+    await tagged(bench, 1).mkdir(ALICE, ROOT, b"d")
+    bench.state.now -= 1200 * SECOND
+    assert await rename_on(bench, 0) is OK
 
 
 async def test_a_receipt_is_for_its_user_alone(bench):

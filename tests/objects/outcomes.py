@@ -325,6 +325,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "fsck.reparent": _reparent,
     "fsck.retype": _retype,
     "fsck.rows": lambda _: (rng.choice([b"", b"a", b"e", b"ed", b"x"]), rng.choice([0, 60, 900])),
+    "fsck.outdated": lambda _: START_NS,
     "fsck.unbind": _unbind,
     "lease.check": _nothing,
     "lease.open": _nothing,

@@ -62,9 +62,9 @@ async def test_an_owner_is_not_enough(house: House) -> None:
     before = house.core.state.dump()
     for method, argument, objects in calls:
         assert (await update(house, method, argument, *objects, cred=OWNER)).status is PERM, method
-    for method, argument in (("fsck.rows", (b"", 9)), ("fsck.names", (directory, ()))):
+    for method, argument in (("fsck.rows", (b"", 9)), ("fsck.names", (directory, ())), ("fsck.outdated", 0)):
         assert (await query(house, method, argument, directory, cred=OWNER)).status is PERM, method
-    assert {name for name, *_ in calls} | {"fsck.rows", "fsck.names"} == set(METHODS)
+    assert {name for name, *_ in calls} | {"fsck.rows", "fsck.names", "fsck.outdated"} == set(METHODS)
     assert house.core.state.dump() == before
 
 

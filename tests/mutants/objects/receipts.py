@@ -81,3 +81,19 @@ def receipts_are_reported() -> None:
 def copies_are_asked_for_receipts() -> None:
     """The holder finds none."""
     returns(holder._needs_receipts, False)
+
+
+@mutant(
+    "receipts go when they are old by every clock",
+    WHERE,
+    f"{TESTS}::test_a_clock_that_is_ahead_drops_none_that_one_behind_would_honour",
+)
+def receipts_go_by_one_clock() -> None:
+    """A server whose clock is ahead has another's calls run again."""
+    replace(receipts._is_spent, receipts._is_old)
+
+
+@mutant("old receipts go with any update", WHERE, "tests/delegation/test_forgetting.py::test_old_receipts_go_too")
+def receipts_go_with_nfs_calls_only() -> None:
+    """A directory that NFS clients have left keeps them for good."""
+    returns(receipts.sweep, None)

@@ -1,0 +1,21 @@
+"""How much an idle object holds that only an update can drop: old receipts, and old entries of its duplicate cache."""
+
+from typing import Final
+
+from qunfs.objects.argument_types import one_of
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.invocation import Invocation, Refusal, query
+from qunfs.objects.permissions import is_superuser
+from qunfs.objects.receipts import spent_bytes
+from qunfs.protocol.replica.duplicates import outdated_bytes
+
+OUTDATED: Final = "fsck.outdated"
+
+
+@query(OUTDATED, one_of(int))
+def outdated(call: Invocation) -> int:
+    """Of the present time: so many bytes."""
+    if not is_superuser(call.credentials):
+        raise Refusal(nfsstat3.NFS3ERR_PERM)
+    view = call.views[call.only]
+    return outdated_bytes(view, call.argument) + spent_bytes(view, call.argument)

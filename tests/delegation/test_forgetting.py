@@ -1,0 +1,189 @@
+"""Old entries of the duplicate cache go, and no update runs twice for that (docs/protocol.md, "Exactly once")."""
+
+import errno
+import struct
+
+import msgpack
+import pytest
+
+from qunfs.delegation.holder import Mode
+from qunfs.fuse_client.errors import _fuse_error
+from qunfs.nfs.types import nfsstat3
+from qunfs.nfsd.statuses import status_of
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import ROOT
+from qunfs.objects.receipts import spent_bytes
+from qunfs.protocol.model.errors import OutcomeUnknown
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call, Code, Operation, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
+from qunfs.protocol.replica.execution import run_update
+from qunfs.protocol.store.interface import MemoryRows, Overlay
+from tests.delegation.calls import DIR, USER, chmod, create, file, lookup, remove
+from tests.delegation.stage import Actor, Stage
+from tests.nfsd.test_receipts import once
+
+MINUTE = 60 * 10**9
+HOUR, DAY = 60 * MINUTE, 24 * 60 * MINUTE
+START = 20_000 * DAY
+COUNTER = 7
+INCREMENT = Call("counter.increment", ((COUNTER, "counter"),), pack(None), USER, COUNTER)
+
+
+class Home:
+    """A counter, and what a replica does with its updates."""
+
+    def __init__(self):
+        self.view = Overlay(MemoryRows(), b"", {})
+
+    def run(self, session, time, client=1, sequence=1, **more):
+        call = ((COUNTER,), ("counter",), INCREMENT.method, 1, pack(None), USER)
+        wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
+        method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
+        run = run_update(method, operation, client, 1, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
+        return msgpack.unpackb(run.answer) if run.code is Code.OK else run.code
+
+    def entries(self):
+        return len(list(self.view.scan(b"\0d", b"\0e")))
+
+
+def test_old_entries_of_any_client_go_with_a_later_update():
+    home = Home()
+    for session in range(48):
+        home.run(session, 0, client=1 + session % 3)
+    assert outdated_bytes(home.view, START + 59 * MINUTE) == 0 < outdated_bytes(home.view, START + 61 * MINUTE)
+    home.run(0, 61 * MINUTE, sequence=2)
+    assert (home.entries(), outdated_bytes(home.view, START + 61 * MINUTE)) == (1, 0)
+
+
+def test_an_update_whose_entry_is_dropped_does_not_run_again():
+    home = Home()
+    assert [home.run(1, 0), home.run(2, 2 * HOUR, client=2)] == [1, 2]
+    assert home.run(1, 2 * HOUR, since=START) is Code.FORGOTTEN
+    assert home.run(3, 2 * HOUR, since=START, client=3) == 3, "another client has lost nothing"
+    assert home.run(1, 2 * HOUR, sequence=2) == 4
+
+
+def test_it_does_not_run_again_although_its_clock_was_set_back_before_it_ran():
+    home = Home()
+    assert [home.run(1, 0, since=START + 5 * MINUTE), home.run(2, 2 * HOUR)] == [1, 2]
+    assert home.run(1, 2 * HOUR, since=START + 5 * MINUTE) is Code.FORGOTTEN
+
+
+def test_no_clock_that_is_admitted_drops_what_another_needs():
+    home, window = Home(), DEFAULT_LIMITS.client_time_window_ns
+    home.run(1, -window)
+    home.run(2, 30 * MINUTE + window, client=2, since=START + 999 * DAY)
+    assert home.run(1, 30 * MINUTE, since=START - window) == 1
+
+
+def test_long_answers_are_kept_for_sixteen_sessions():
+    home = Home()
+    for session in range(20):
+        home.run(session, session * 1000)
+        key = key_of(1, session.to_bytes(16))
+        home.view.put(key, home.view.get(key) + bytes(10_000))
+    assert home.entries() == DEFAULT_LIMITS.sessions_per_client
+    assert home.run(3, 3000) is Code.FORGOTTEN
+
+
+def test_one_update_drops_a_bounded_number_and_later_ones_the_rest():
+    home, template = Home(), Home()
+    template.run(0, 0)
+    for client in range(SWEPT_MAX + 100):
+        home.view.put(key_of(client, bytes(16)), template.view.get(key_of(1, bytes(16))))
+    home.run(1, 2 * HOUR, client=300)
+    assert home.entries() == 101
+    home.run(2, 2 * HOUR, client=300)
+    assert home.entries() == 2
+
+
+def test_entries_of_the_releases_answer_and_then_grow_old():
+    home, chain = Home(), pack((3, bytes(16), b""))
+    for session, answer in ((1, pack(41)), (2, chain)):
+        home.view.put(b"\0d\0\0\0\1" + session.to_bytes(16), struct.pack(">QQ", 1, 77) + answer)
+    assert [home.run(1, 0), home.run(3, 0, client=2), home.run(1, 0)] == [41, 1, 41]
+    home.run(4, 20 * DAY, client=2)
+    assert home.run(1, 20 * DAY, since=START - DAY) is Code.FORGOTTEN
+    assert home.run(2, 20 * DAY, since=START - DAY, lasting=True) == msgpack.unpackb(chain)
+
+
+# ---- clients and replicas
+
+
+def test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows():
+    stage = Stage()
+    late, twin = Actor(stage, 1), Actor(stage, 1)
+    assert late.end(late.begin(INCREMENT)).result == pack(1)
+    late.is_stopped = True
+    ticket = late.begin(INCREMENT)
+    stage.wait(1)
+    stage.now += 7200
+    for expected in range(3, 40):  # until no replica has the version
+        assert twin.end(twin.begin(INCREMENT)).result == pack(expected)
+    for server in range(6):
+        stage.start_on(server, stage.stores[server])
+    late.is_stopped = False
+    late.set_timer(late.now())
+    assert isinstance(late.end(ticket).error, OutcomeUnknown)
+    assert late.end(late.begin(INCREMENT)).result == pack(40)
+
+
+def test_programs_are_not_invited_to_repeat_it():
+    error = OutcomeUnknown("no one knows")
+    assert (_fuse_error("mkdir", error).errno, status_of(error)) == (errno.EIO, nfsstat3.NFS3ERR_IO)
+
+
+def _killed_while_sending(stage, arrives):
+    """A mount with a chain in its journal that makes the name "new"."""
+    holder = stage.holder(Mode.ASYNC)
+    assert holder.do(create(DIR, b"new", file(9))).ok
+    stage.down, holder.is_stopped = () if arrives else range(6), True
+    holder.client.submit_flush(holder.now())
+    holder.go_on()
+    stage.wait(1)
+    stage.down = ()
+    return holder
+
+
+@pytest.mark.parametrize("arrives", [True, False])
+def test_a_journal_is_sent_once_after_weeks(arrives):
+    stage = Stage()
+    holder, twin = _killed_while_sending(stage, arrives), Actor(stage, 1)
+    assert twin.do(lookup(DIR, b"new")).ok == arrives
+    assert twin.do(chmod(DIR, 0o777)).ok
+    stage.now += 29 * 86400
+    assert stage.other.do(chmod(DIR, 0o775)).ok
+    again = holder.restart()
+    assert again.flush().error is None
+    assert (again.log, twin.do(lookup(DIR, b"new")).ok) == ([], True)
+
+
+def test_after_a_month_a_chain_is_given_up_aloud():
+    stage = Stage()
+    holder = _killed_while_sending(stage, arrives=True)
+    stage.now += 31 * 86400
+    assert stage.other.do(remove(DIR, b"new", file(9))).ok
+    again = holder.restart()
+    again.flush()
+    assert ["no longer know" in line for line in again.log] == [True]
+
+
+def test_old_receipts_go_too():
+    stage = Stage()
+
+    def rows():
+        view = stage.stores[1].open(ROOT, stage.history(1, ROOT).head.src)
+        return len(list(view.scan(b"\0o", b"\0p"))), spent_bytes(view, stage.wall_ns) > 0
+
+    for number in range(1, 9):
+        assert stage.other.do(once(number, create(ROOT, b"%d" % number, file(number)))).ok
+        stage.now += 1200 * (number == 6)
+    stage.now += 700
+    assert rows() == (1 + 2 * 8, True)
+    assert stage.other.do(chmod(ROOT, 0o777)).ok
+    assert rows() == (1 + 2 * 2, False)
+    stage.now += 1500
+    assert stage.other.do(chmod(ROOT, 0o775)).ok
+    assert rows() == (0, False)
