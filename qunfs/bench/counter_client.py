@@ -18,13 +18,12 @@ from qunfs.bench.measuring import closed_loop
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
+from qunfs.objects.ids import FIRST_COUNTER as FIRST_COUNTER
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 
 PREPARING: Final = 16
 """Counters that are used for the first time at once."""
-FIRST_COUNTER: Final = 1 << 32
-"""The id of the first counter; ids that follow each other spread over all preferred quorums."""
 
 
 @dataclass(frozen=True, slots=True)

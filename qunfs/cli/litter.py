@@ -1,7 +1,8 @@
-"""How the commands that go through all objects tell of the clients that have littered."""
+"""How ``status`` and the commands that go through all objects tell of the clients that have littered."""
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from qunfs.cli.output import counted
 
@@ -24,4 +25,35 @@ def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
             lines.append(f"client {names[index]} {left}; crashes and contention leave some, else: qunfs client remove")
         else:
             lines.append(f"client number {index}, which was removed, {left}")
+    return lines
+
+
+def littering(loaded: "Cluster", answers: Sequence[Mapping[str, Any] | None]) -> dict[int, int]:
+    """By number, the clients that b+1 replicas say litter much of late, and how many ids that many have counted."""
+    from qunfs.protocol.model.quorum import completing
+
+    told, found = [_littering_untrusted(answer or {}) for answer in answers], {}
+    for client in loaded.clients:
+        counts = {server: one[client.index] for server, one in enumerate(told) if client.index in one}
+        server = completing(loaded.quorums.exceeds_malevolent, sorted(counts, key=counts.__getitem__, reverse=True))
+        if server is not None:
+            found[client.index] = counts[server]
+    return found
+
+
+def _littering_untrusted(answer: Mapping[str, Any]) -> dict[int, int]:
+    accounts, now = answer.get("litter"), answer.get("wall_ns")
+    if not isinstance(accounts, tuple | list) or not isinstance(now, int):
+        return {}
+    sound = [one for one in accounts if isinstance(one, tuple | list) and list(map(type, one)) == [int, int, int]]
+    return {client: objects for client, objects, until in sound if until > now}
+
+
+def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
+    """For people, with the remedy."""
+    lines = []
+    for one in litter_objects(loaded, litter):
+        remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
+        lines.append(f"client {one['name']} litters: it has left records on {one['objects']:,} ids that hold nothing")
+        lines.append(f"  replicas limit that; to end it, mend the program that uses this name, or: {remove}")
     return lines

@@ -65,6 +65,7 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     from qunfs import cluster, mounts
     from qunfs.cli import unsent
     from qunfs.cli.asking import ask
+    from qunfs.cli.litter import litter_objects, littering, littering_lines
     from qunfs.cli.older import cut_off, newest, older
     from qunfs.cli.suspects import accusations, suspects
 
@@ -85,10 +86,12 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     waiting = what_is_missing(loaded, replicas)
     behind = older(loaded, answers, records)
     suspected = suspects(loaded, records, replicas, contents.suspects() if contents else ())
+    litter = littering(loaded, answers)
     for row in replicas:
         row.pop("suspects", None)  # which is as the replica made it
     if as_json:
         told = _as_object(loaded, replicas, records, abandoned, waiting, suspected)
+        told["litter"] = litter_objects(loaded, litter)
         versions = {
             "file_version": newest(loaded, answers),
             "older": [{"who": o.who, "version": o.version} for o in behind],
@@ -107,7 +110,7 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
     _tell_of_mounts(loaded, records, abandoned, waiting)
-    for line in accusations(suspected):
+    for line in (*accusations(suspected), *littering_lines(loaded, litter)):
         print(line)
 
 

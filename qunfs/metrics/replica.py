@@ -59,6 +59,9 @@ class ReplicaMetrics:
         yield make.one("updates_total", "Updates run.", told.get("method", 0) + told.get("answered", 0))
         repairs = {kind: told.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
+        names = {client.index: client.name for client in cluster.clients}
+        litter = {names[client]: objects for client, objects, _ in told["litter"] if client in names}
+        yield make.by("client", "littered_ids", "Unused ids on which a client has left a record.", litter)
         yield make.one("ready", "1 unless it is starting or learning its data from the others.", "stage" not in told)
         unreached = dict(told["unreached"])
         reached = {peer: peer not in unreached for peer in range(cluster.n) if peer != self._server}

@@ -6,6 +6,7 @@ from typing import Final
 import msgpack
 
 from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, one_of, shape_of
+from qunfs.objects.ids import COUNTERS_MAX, FIRST_COUNTER
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, GENERATION_ROW
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
@@ -15,6 +16,8 @@ _VALUE_ROW: Final = b"n"
 _VALUE_MAX: Final = (1 << 63) - 1
 _STEP: Final = one_of(Nothing, int)
 _unpack: Final = msgpack.unpackb
+
+REGISTRY.places[_VALUE_ROW] = (FIRST_COUNTER, FIRST_COUNTER + COUNTERS_MAX)
 
 
 @REGISTRY.update("counter.increment")

@@ -19,6 +19,10 @@ TOPOLOGY: Final = 2
 RESERVED_MAX: Final = 1023
 """Ids up to here are never made at random."""
 
+FIRST_COUNTER: Final = 1 << 32
+COUNTERS_MAX: Final = 1 << 20
+"""The counters of benchmarks.  Ids that follow each other spread over all preferred quorums."""
+
 _DIRECTORY_BIT: Final = 1 << 62
 _FILE_BIT: Final = 1 << 61
 RANDOM_BITS: Final = 61

@@ -17,6 +17,9 @@ _FRAMING_BYTES: Final = 3
 """What msgpack puts before each member, and before all of them."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
 _LAST_ANSWERING: Final = int(Code.FAILED)
+_LITTER_EVERY_S: Final = 20.0
+_LITTER_AT_ONCE: Final = 50
+"""A twentieth of what replicas allow a client, whose name several processes may share."""
 
 
 def as_member(call: Call, wall_ns: int) -> Operation:
@@ -34,7 +37,7 @@ class Group:
     def __init__(self) -> None:
         self.members: Final[list[Operation]] = []
         self.types: Final[dict[int, str]] = {}
-        self._fresh: set[int] = set()
+        self.fresh: Final[set[int]] = set()
         self._bytes = 0
 
     def add(self, member: Operation, fresh: frozenset[int]) -> bool:
@@ -46,7 +49,7 @@ class Group:
         for obj in new:
             self.types[obj] = member.types[member.objects.index(obj)]
             if obj in fresh:
-                self._fresh.add(obj)
+                self.fresh.add(obj)
         self.members.append(member)
         self._bytes = size
         return True
@@ -60,12 +63,25 @@ class Group:
             pack([member.wire for member in self.members]),
             first.credentials,
             first.home,
-            frozenset(self._fresh),
+            frozenset(self.fresh),
             members=tuple(self.members),
             session=session,
             sequence=sequence,
             since=first.client_time or 1,
         )
+
+
+def may_create(context: ClientContext) -> bool:
+    """Whether creations may go in groups.  One that fails there leaves litter on its id; alone it leaves nothing."""
+    return context.littered_until < context.now() + _LITTER_AT_ONCE * _LITTER_EVERY_S
+
+
+def _count_litter(context: ClientContext, group: Group, answer: bytes) -> None:
+    codes = [code for code, _ in msgpack.unpackb(answer)]
+    if Code.OK in codes:
+        failed = [member for place, member in enumerate(group.members) if codes[place] != Code.OK]
+        count = len([obj for member in failed for obj in member.objects if obj in group.fresh])
+        context.littered_until = max(context.littered_until, context.now()) + count * _LITTER_EVERY_S
 
 
 def update_together(context: ClientContext, group: Group) -> Running:
@@ -74,6 +90,8 @@ def update_together(context: ClientContext, group: Group) -> Running:
     context.counters["grouped updates"] += len(group.members)
     try:
         answer = yield from update(context, group.call(GROUP), queued=True)
+        if group.fresh:
+            _count_litter(context, group, answer)
         return _results(answer)
     except NoRoom as error:
         no_room = error

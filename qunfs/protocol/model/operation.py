@@ -156,6 +156,8 @@ class Registry:
         self._methods: dict[tuple[str, int], Method] = {}
         self.sweepers: Final[list[Callable[[ObjectView, int], None]]] = []
         """Called with home and time of an update that sweeps the duplicate cache, to drop what else is old there."""
+        self.places: Final[dict[bytes, tuple[int, int]]] = {}
+        """By the key of a row that anybody may write to any id, the range of ids where that is no litter."""
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 

@@ -82,6 +82,7 @@ from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.guarded_store import GuardedStore
 from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
+from qunfs.protocol.replica.litter import LitterLimit
 from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.parking import Parking
@@ -163,6 +164,7 @@ class Replica:
         self._roll_rate = RepairRate(limits.rolls_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
         self._rationing = DiskRationing(quorums)
+        self._litter = LitterLimit(quorums, registry, store)
         self._describe = describe
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
@@ -335,7 +337,7 @@ class Replica:
         suspects = [(f.server, f.ground.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
-        told = {"suspects": suspects, "lives": self._lives.all()}
+        told = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
         unnoted = {"unnoted": True} if self.is_unnoted else {}
         return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
 
@@ -399,8 +401,8 @@ class Replica:
         if not is_current(candidate, own):
             return self._fail(candidate)
         if request.operation is None:
-            return self._repair(request, made, own, origin, payload, now)
-        return self._method(request, request.operation, made, own, origin, payload, now)
+            return self._repair(request, made, own, origin, payload, now, wall_ns)
+        return self._method(request, request.operation, made, own, origin, payload, now, wall_ns)
 
     def _admit(self, origin: Origin, request: Request, now: float, wall_ns: int) -> UpdateReply | None:
         rights = self._rights_of(origin)
@@ -468,6 +470,7 @@ class Replica:
         origin: Origin,
         payload: bytes,
         now: float,
+        wall_ns: int,
     ) -> UpdateReply | None:
         """Run a METHOD on the versions that it is conditioned on, and accept it unless it has no effect."""
         candidate = made.candidate
@@ -482,6 +485,8 @@ class Replica:
         if not run.effective:
             self.counters["answered"] += 1
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
+        if not self._litter.admits(request, own, views, wall_ns):
+            return UpdateReply(Status.BUSY)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer)
 
@@ -493,6 +498,7 @@ class Replica:
         origin: Origin,
         payload: bytes,
         now: float,
+        wall_ns: int,
     ) -> UpdateReply | None:
         """Accept a BARRIER, or a COPY once the versions that it copies are here."""
         candidate = made.candidate
@@ -502,6 +508,8 @@ class Replica:
                 return self._park_for_versions(request, candidate, origin, payload, now)
             if candidate.starts_segment:
                 redo += [{} for _ in candidate.objects]
+        if not self._litter.admits(request, own, {}, wall_ns):
+            return UpdateReply(Status.BUSY)
         return self._accept(made, own, redo, b"")
 
     def _accept(

@@ -1,0 +1,119 @@
+"""Broken rules of what the duplicate cache forgets, and of the limit on litter."""
+
+from qunfs.cli import litter as naming
+from qunfs.objects import REGISTRY
+from qunfs.protocol.client import group
+from qunfs.protocol.model.quorum import ThresholdQuorums
+from qunfs.protocol.replica import duplicates, litter
+from qunfs.protocol.replica.litter import LitterLimit
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+ONCE = "docs/protocol.md, exactly once"
+LIMIT = "docs/protocol.md, the limit on litter"
+OLD = "tests/delegation/test_forgetting.py"
+LITTER = "tests/delegation/test_litter_limit.py"
+ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"
+
+
+@mutant("old entries go", ONCE, f"{OLD}::test_old_entries_of_any_client_go_with_a_later_update")
+def old_sessions_stay() -> None:
+    """An object keeps the answers of every client that has ever touched it."""
+    returns(duplicates._is_old, False, inside=duplicates._sweep)
+
+
+@mutant("a horizon stands for them", ONCE, f"{OLD}::test_an_update_whose_entry_is_dropped_does_not_run_again")
+def forgotten_updates_run_again() -> None:
+    """A late retry takes effect twice."""
+    returns(duplicates._horizon, -1)
+
+
+@mutant("each client has a horizon", ONCE, f"{OLD}::test_an_update_whose_entry_is_dropped_does_not_run_again")
+def one_horizon_for_all() -> None:
+    """A client that churns sessions makes the updates of others fail."""
+    wrap(duplicates._horizon_key, lambda real, key, lasting: real(bytes(len(key)), lasting))
+
+
+@mutant(
+    "a stamp is no earlier than since",
+    ONCE,
+    f"{OLD}::test_it_does_not_run_again_although_its_clock_was_set_back_before_it_ran",
+)
+def stamps_trust_the_clock() -> None:
+    """An update runs twice after a clock was set back."""
+    wrap(duplicates.remember, lambda real, home, key, old, op, *rest: real(home, key, old, Altered(op, since=0), *rest))
+
+
+@mutant("entries outlast any admitted clock", ONCE, f"{OLD}::test_no_clock_that_is_admitted_drops_what_another_needs")
+def fast_clocks_drop_entries() -> None:
+    """A client whose clock is ahead takes the answers of others away."""
+    duplicates.KEPT_US = 1200 * 1_000_000
+
+
+@mutant("chains are remembered for a month", ONCE, f"{OLD}::test_a_journal_is_sent_once_after_weeks")
+def chains_are_soon_forgotten() -> None:
+    """A mount that comes back the next day loses acknowledged updates."""
+    duplicates.LASTING_US = duplicates.KEPT_US
+
+
+@mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
+def litter_without_limit() -> None:
+    """Any client fills the disks with records that nobody can remove."""
+    returns(LitterLimit.admits, True)
+
+
+@mutant("1: so does a counter outside its range", LIMIT, ALLOWANCE)
+def counters_are_no_litter() -> None:
+    """A litterer makes counters instead."""
+    REGISTRY.places.clear()
+
+
+@mutant("1: objects do not count", LIMIT, f"{LITTER}::test_real_objects_cost_nothing_even_if_they_are_removed_at_once")
+def files_are_litter() -> None:
+    """A client makes one file a second."""
+    returns(LitterLimit._fills, False)
+
+
+@mutant(
+    "2: an id that b+1 servers know does not count",
+    LIMIT,
+    f"{LITTER}::test_a_repair_costs_nothing_at_a_replica_that_has_missed_the_object",
+)
+def repairs_are_litter() -> None:
+    """A replica that was down takes one repair a second."""
+    returns(LitterLimit._is_used, False)
+
+
+@mutant("2: one server's word is not enough", LIMIT, ALLOWANCE)
+def liars_excuse_litter() -> None:
+    """With a liar's help even a reader litters without limit."""
+    replace(ThresholdQuorums.exceeds_malevolent, lambda _self, servers: servers != 0, inside=LitterLimit._is_used)
+
+
+@mutant("3: a late creation is paid back", LIMIT, f"{LITTER}::test_a_creation_that_comes_after_all_is_paid_back")
+def lost_races_are_litter() -> None:
+    """Contention uses up a correct client's allowance."""
+    litter._REFUNDABLE = 0
+
+
+@mutant("4: the count outlives the process", LIMIT, f"{LITTER}::test_a_restart_gives_no_new_allowance")
+def restarts_forgive_litter() -> None:
+    """Each start gives a litterer its allowance again."""
+    returns(litter._noted, {})
+
+
+@mutant("5: clients spare it", LIMIT, f"{LITTER}::test_a_correct_client_stops_grouping_creations_that_fail")
+def failing_creations_stay_in_groups() -> None:
+    """A program that often makes what exists slows to a call a second."""
+    returns(group.may_create, True)
+
+
+@mutant(
+    "6: b+1 replicas name a client",
+    LIMIT,
+    f"{LITTER}::test_status_names_a_client_on_the_word_of_two_replicas_for_a_while",
+)
+def one_replica_names_a_litterer() -> None:
+    """A liar has a correct client removed."""
+    wrap(naming.littering, lambda real, loaded, answers: real(loaded, [*answers[:-1], answers[0]]))
