@@ -19,7 +19,7 @@ from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
-from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
 
 
@@ -42,7 +42,9 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
     histories = {s: shown for s, one in sorted(results.items()) if (shown := one.histories[0].history) is not None}
     why = core.why_unreached()
     silent = {s: cause_of(why.get(s)) for s in range(core.cluster.n) if s not in results}
-    silent |= dict.fromkeys(results.keys() - histories.keys(), "withholds its history")
+    for server in results.keys() - histories.keys():
+        is_buried = results[server].code is Code.GONE
+        silent[server] = "has only a tombstone: it was removed long ago" if is_buried else "withholds its history"
     return Sight(obj, histories, {server: results[server].answer for server in histories}, silent)
 
 

@@ -6,6 +6,7 @@ So whoever finds the journal sends the same chain again, and it still takes effe
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, Protocol
 
 import msgpack
@@ -108,7 +109,7 @@ class Backlog:
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending
-        return group.call(CHAIN, session, self._sequence)
+        return replace(group.call(CHAIN, session, self._sequence), is_first_try=True)
 
     def _same_chain(self, session: bytes, sequence: int, length: int) -> Call:
         group = Group()

@@ -10,6 +10,7 @@ from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
+from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 PATIENCE_S: Final = 10.0
@@ -38,19 +39,22 @@ async def histories_of(
 ) -> list[Histories]:
     """What some servers show of up to TOGETHER objects.  Those that do not say in time are missing.
 
+    Nothing is given of an object that a correct server has buried: what others still show of it is of no account.
     ``patient``: a quorum does not shorten that time.
     """
     question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
     shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
     answered: list[int] = []
+    buried = [0] * len(objects)
 
     async def look(server: int) -> None:
         reply = await replicas.ask(server, question, PATIENCE_S)
         if not isinstance(reply, QueryReply) or len(reply.results) != len(objects):
             return
-        for histories, result in zip(shown, reply.results, strict=True):
+        for place, result in enumerate(reply.results):
             if (history := result.histories[0].history) is not None:
-                histories[server] = history
+                shown[place][server] = history
+            buried[place] |= (result.code is Code.GONE) << server
         answered.append(server)
         if not patient and quorums.contains_quorum(mask_of(answered)):
             scope.deadline = min(scope.deadline, trio.current_time() + _AFTER_QUORUM_S)
@@ -59,7 +63,7 @@ async def histories_of(
         scope = nursery.cancel_scope
         for server in servers:
             nursery.start_soon(look, server)
-    return [*shown]
+    return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, buried, strict=True)]
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:

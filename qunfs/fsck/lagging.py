@@ -15,7 +15,7 @@ from qunfs.fsck.histories import TOGETHER, Replicas, histories_of
 from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
 from qunfs.own_types.ids import OWN_TYPE, is_own
-from qunfs.protocol.model.errors import OperationRefused, WrongType
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Removed, WrongType
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
 from qunfs.protocol.model.operation import Call, QueryUpdate
@@ -107,11 +107,11 @@ async def settle(core: QueryUpdate, obj: int) -> None:
     """Decide all that is half done of an object.  A query would not: it leaves alone what too few replicas hold.
 
     An update does so even if it fails, for a quorum must have nothing later than the established record that it runs
-    on.  So it does not matter which type a client has claimed, or whether the object was ever made.
+    on.  So it does not matter which type a client has claimed, or whether the object was ever made or is removed.
     """
     other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
     kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
-    with suppress(WrongType):
+    with suppress(WrongType, Removed, OutcomeUnknown):
         await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
 
 

@@ -14,7 +14,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.checking import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
@@ -102,7 +102,11 @@ class Repairs:
         obj, where, name = fault.obj, fault.where, fault.name
         named = (where, obj) if is_valid(obj) else (where,)
         if fault.kind is Kind.DANGLING:
-            return await self._update("fsck.unbind", named, (where, name, obj & (1 << 64) - 1, 0, b""))
+            argument = (where, name, obj & (1 << 64) - 1, 0, b"")
+            try:
+                return await self._update("fsck.unbind", named, argument)
+            except Removed:
+                return await self._update("fsck.unbind", (where,), argument)
         if fault.kind is Kind.TWICE and fault.keep is not None:
             return await self._update("fsck.unbind", (*named, fault.keep[0]), (where, name, obj, *fault.keep))
         if fault.kind is Kind.TYPE:

@@ -31,12 +31,14 @@ from qunfs.objects.state import (
 )
 from qunfs.objects.topology import bump
 from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
+from qunfs.protocol.model.removal import make_final, removed_at
 
 MENDS_MAX: Final = 4096
 """Entries and cookies that one ``fsck.index`` mends: the version that it makes stays small."""
 
 _ROWS_BYTES_MAX: Final = 512 * 1024
 """Half of Limits.answer_bytes_max."""
+_FIRST_ROW: Final = b"\x01"
 _AFTER_ENTRY_ROWS: Final = bytes((ENTRY_ROWS[0] + 1,))
 _AFTER_COOKIE_ROWS: Final = bytes((COOKIE_ROWS[0] + 1,))
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -119,17 +121,18 @@ def unbind(call: Invocation) -> None:
     """Remove a name of a missing object, or the second name of a directory.
 
     The argument is (directory, name, id, directory of the name to keep, name to keep).  The last two are 0 and empty if
-    no name is kept.
+    no name is kept.  No update may name a removed object, so the caller is believed if it leaves the object out.
     """
     where, name, obj, keep_dir, keep_name = call.argument
     _require_superuser(call)
-    call.expect(where, obj if is_valid(obj) else where, *[keep_dir] * bool(keep_dir))
+    is_named = is_valid(obj) and (obj in call.views or keep_dir != 0)
+    call.expect(where, obj if is_named else where, *[keep_dir] * bool(keep_dir))
     directory, entry = _bound(call, where, name, obj)
     if keep_dir:
         _bound(call, keep_dir, keep_name, obj)
         if (where, name) == (keep_dir, keep_name) or Directory(call.node(obj)).header.parent != keep_dir:
             raise Refusal(nfsstat3.RETRY)
-    elif is_valid(obj) and call.views[obj].get(ATTRIBUTES_ROW) is not None:
+    elif is_named and call.views[obj].get(ATTRIBUTES_ROW) is not None:
         raise Refusal(nfsstat3.RETRY)
     directory.drop(name, entry)
     directory.node.modify(call.now)
@@ -258,10 +261,29 @@ def _give_cookie(directory: Directory, view: ObjectView, name: bytes, entry: Ent
 
 @update("fsck.refresh", NO_ARGUMENT)
 def refresh(call: Invocation) -> None:
-    """Change nothing: a new version that is the same as the old one, for replicas that lack the old one.
-
-    What is gone has versions too, and keeps its type; a replica that lacks the last one believes it to be there.
-    """
+    """Change nothing: a new version that is the same as the old one, for replicas that lack the old one."""
     _require_superuser(call)
-    if call.views[call.only].get(TYPE_KEY) is None:
+    view = call.views[call.only]
+    if view.get(TYPE_KEY) is None or removed_at(view) is not None:
         raise Refusal(nfsstat3.NFS3ERR_STALE)
+
+
+@query("fsck.may_end")
+def may_end(call: Invocation) -> bool:
+    """Whether an object was removed by a release that made no final versions."""
+    _require_superuser(call)
+    obj = call.only
+    view = call.views[obj]
+    if obj == ROOT or not is_valid(obj) or view.get(TYPE_KEY) is None or removed_at(view) is not None:
+        return False
+    for _ in view.scan(_FIRST_ROW):
+        return False
+    return True
+
+
+@update("fsck.end", NO_ARGUMENT)
+def end(call: Invocation) -> None:
+    """Give such an object a final version."""
+    if not may_end(call):
+        raise Refusal(nfsstat3.RETRY)
+    make_final(call.views[call.only], call.now)

@@ -16,6 +16,7 @@ from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Context, Credentials, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.removal import make_final
 
 _FIRST_ROW: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 _OK: Final = int(nfsstat3.NFS3_OK)
@@ -60,7 +61,7 @@ class Node:
         self.attributes.mtime = self.attributes.ctime
 
     def remove(self) -> None:
-        """Make the object absent; what the protocol keeps with it stays."""
+        """Make the object absent for good; what the protocol keeps with it stays until it is buried."""
         self.removed = True
         self.attributes.nlink = 0
 
@@ -72,13 +73,14 @@ class Node:
         else:
             self.remove()
 
-    def write(self) -> bytes:
+    def write(self, now: int = 0) -> bytes:
         """Bring the state up to date and return the attribute row (nlink 0 when the object went away)."""
         row = self.attributes.pack()
         if self.removed:
             for key, _ in list(self.view.scan(_FIRST_ROW)):
                 self.view.delete(key)
             self.view.delete(MARK_KEY)
+            make_final(self.view, now)
             if self.attributes.is_directory:
                 self._drop_receipts()
         elif row != self.row:
@@ -154,7 +156,7 @@ class Invocation:
 
     def changed(self, result: object) -> bytes:
         """Write what changed; the answer of an update that takes effect."""
-        shown = [(node.obj, node.before, node.write()) for node in self._opened()]
+        shown = [(node.obj, node.before, node.write(self.now)) for node in self._opened()]
         return pack((_OK, result, shown))
 
     def unchanged(self, status: int, result: object) -> bytes:

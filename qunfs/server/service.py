@@ -209,6 +209,7 @@ class Service:
         self._look_at_room()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
         self._mark_time()
+        self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._tell_if_unnoted()
         self._next_look = time.monotonic() + LOOK_S

@@ -19,7 +19,7 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Credentials, MethodClass, Operation
+from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.local_qu import START_NS, State
 
@@ -178,6 +178,12 @@ def _nothing(_tree: Tree) -> None:
     return None
 
 
+def _removed_of_old(tree: Tree) -> None:
+    """What is removed is so as an earlier release has left it."""
+    for obj in tree.ids:
+        tree.state.put(obj, FINAL_KEY, None)
+
+
 def _there(tree: Tree, *, file: bool = False) -> int:
     """An object, and what its attributes say, more often than not."""
     return rng.choice([obj for obj in tree.ids if obj != COUNTER and not (file and is_directory(obj))])
@@ -321,6 +327,8 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "fsck.index": _nothing,
     "fsck.names": lambda tree: (_there(tree), tuple(_entry(tree) for _ in range(rng.randrange(3)))),
     "fsck.refresh": _nothing,
+    "fsck.end": _removed_of_old,
+    "fsck.may_end": _nothing,
     "fsck.relink": _relink,
     "fsck.reparent": _reparent,
     "fsck.retype": _retype,

@@ -58,13 +58,15 @@ async def test_an_owner_is_not_enough(house: House) -> None:
         ("fsck.attach", (directory, file, at, None), (directory, file)),
         ("fsck.index", None, (directory,)),
         ("fsck.refresh", None, (file,)),
+        ("fsck.end", None, (file,)),
     ]
     before = house.core.state.dump()
     for method, argument, objects in calls:
         assert (await update(house, method, argument, *objects, cred=OWNER)).status is PERM, method
-    for method, argument in (("fsck.rows", (b"", 9)), ("fsck.names", (directory, ())), ("fsck.outdated", 0)):
+    queries = {"fsck.rows": (b"", 9), "fsck.names": (directory, ()), "fsck.outdated": 0, "fsck.may_end": None}
+    for method, argument in queries.items():
         assert (await query(house, method, argument, directory, cred=OWNER)).status is PERM, method
-    assert {name for name, *_ in calls} | {"fsck.rows", "fsck.names", "fsck.outdated"} == set(METHODS)
+    assert {name for name, *_ in calls} | set(queries) == set(METHODS)
     assert house.core.state.dump() == before
 
 
@@ -183,8 +185,9 @@ async def test_a_refresh_changes_nothing_and_makes_no_objects(house: House) -> N
     file, gone = await house.make(ROOT, b"f"), await house.make(ROOT, b"g")
     await house.service.remove(SUPERUSER, ROOT, b"g")
     before = house.core.state.dump()
-    for obj in (file, gone, ROOT, TOPOLOGY):
+    for obj in (file, ROOT, TOPOLOGY):
         assert (await update(house, "fsck.refresh", None, obj)).ok
     absent = new_id(1, 6, False, random.Random(3).getrandbits)
-    assert (await update(house, "fsck.refresh", None, absent)).status is nfsstat3.NFS3ERR_STALE
+    for obj in (absent, gone):
+        assert (await update(house, "fsck.refresh", None, obj)).status is nfsstat3.NFS3ERR_STALE
     assert house.core.state.dump() == before

@@ -150,6 +150,9 @@ class _PutOff:
     def turn(self) -> float:
         return 0.9
 
+    def meets_tombstone(self) -> bool:
+        return False
+
 
 @pytest.mark.pure
 @pytest.mark.parametrize("then", [NeedObjects(frozenset((A, 61)), (A, 61)), Stuck()], ids=["siblings", "stuck"])

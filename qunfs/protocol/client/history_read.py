@@ -8,6 +8,7 @@ from qunfs.protocol.client.history_cache import HistoryCache, likes_of, to_claim
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.messages import HELD_BYTES, QueryItem, QueryReply, Shown, pack_query
+from qunfs.protocol.model.operation import Code
 
 
 class Told:
@@ -107,6 +108,10 @@ class Reading(Phase):
             followed = result.followed
             if followed is not None:
                 at = self._cache.note((followed.obj,), (followed.history,), servers, alike.vectors, at)
+
+    def meets_tombstone(self, index: int = 0) -> bool:
+        """Whether any server says that it has buried an object of an item."""
+        return any(isinstance(m.reply, QueryReply) and m.reply.results[index].code is Code.GONE for m in self.alike)
 
     def shown(self, place: int, shown: Sequence[Shown], servers: int) -> list[tuple[Told, int, list[ReplicaHistory]]]:
         """The histories of a reply with "unchanged" resolved, for each group of servers that were told the same.

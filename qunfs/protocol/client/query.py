@@ -3,7 +3,9 @@
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
+from qunfs.protocol.client.gone import find_gone, outcome_on_removed
 from qunfs.protocol.client.query_round import Item, QueryRound
+from qunfs.protocol.client.query_rule import Agreed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.operation import Call, Code, Operation
@@ -75,14 +77,21 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         yield phase
         if phase.contradicted:
             context.trust.contradicted(phase.contradicted)
-        pending = [item for item in pending if item.result is None]
+        asked, pending = pending, [item for item in pending if item.result is None]
         if not pending:
             if attempt:
                 _end_efforts(context, items)
             break
+        doubted = [item for index, item in enumerate(asked) if item.result is None and phase.meets_tombstone(index)]
+        if doubted:
+            gone = yield from find_gone(context, [obj for item in doubted for obj in item.objects])
+            if gone:
+                pending = [item for item in pending if not _is_answered_without(context, item, gone)]
+                continue
         unsettled = [item for item in pending if _needs_repair(item, item in asked_for_all)]
         if unsettled:
             yield from _make_answerable(context, unsettled)
+            pending = [item for item in pending if item.result is None]
         elif any(item.put_off for item in pending):
             continue  # there is room for some of them in each reply
         attempt += 1
@@ -97,10 +106,22 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             item.followed = followed.result
 
 
+def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int]) -> bool:
+    """Leave the objects that are gone out of a query; whether none is left to ask about."""
+    if gone.isdisjoint(item.objects):
+        return False
+    item.objects = tuple([obj for obj in item.objects if obj not in gone])
+    item.at = item.seen = None
+    if not item.objects:
+        code, answer = outcome_on_removed(context.registry, item.operation)
+        item.result = Agreed(code, answer, 0)
+    return not item.objects
+
+
 def _end_efforts(context: ClientContext, items: list[Item]) -> None:
     """The repairs for some queries have served: the next ones begin as usual."""
     for item in items:
-        for obj in item.operation.objects if item.proofs else ():
+        for obj in item.objects if item.proofs else ():
             context.efforts.pop(obj, None)
 
 
@@ -113,9 +134,10 @@ def _needs_repair(item: Item, all_were_asked_whole: bool) -> bool:
 
 def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
     """Repair what queries read; behind this client's own updates of it, which may be all there is to wait for."""
-    yield Queue(tuple(sorted({obj for item in items for obj in item.operation.objects})))
+    yield Queue(tuple(sorted({obj for item in items for obj in item.objects})))
     for item in items:
-        objects = item.operation.objects
-        yield from repair(context, objects, objects[0])
-        item.proofs = context.planner.proofs(objects)
+        objects = item.objects
+        gone = yield from repair(context, objects, objects[0])
+        if not _is_answered_without(context, item, gone):
+            item.proofs = context.planner.proofs(objects)
     yield Leave()

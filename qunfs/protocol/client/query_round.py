@@ -39,6 +39,7 @@ class Item:
         "everyone_whole",
         "followed",
         "method",
+        "objects",
         "operation",
         "proofs",
         "put_off",
@@ -50,6 +51,8 @@ class Item:
         self.call: Final = call
         self.method: Final = method
         self.operation: Final = operation
+        self.objects = operation.objects
+        """Those of the operation that are not gone."""
         self.at: Versions | None = None
         self.seen: Versions | None = None
         """Of a query on several objects: the newest version of each, as one joint read showed them."""
@@ -92,7 +95,7 @@ class QueryRound(Reading):
         """Per item whether everybody is asked for the whole answer in this round, fixed before its replies come."""
         self._seen_before: Final[list[Versions | None]] = []
         for item in items:
-            objects.append(item.operation.objects)
+            objects.append(item.objects)
             self._all_whole.append(item.everyone_whole)
             self._seen_before.append(item.seen)
             item.seen = None
@@ -104,7 +107,7 @@ class QueryRound(Reading):
     def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:
         items, place = [], 0
         for index, item in enumerate(self._items):
-            ids = item.operation.objects
+            ids = item.objects
             whole = not item.call.large or self._all_whole[index] or chosen
             at = b"" if item.at is None else b"".join([lt.pack() for lt in item.at])
             held = claims[place : place + len(ids)]
@@ -129,7 +132,7 @@ class QueryRound(Reading):
                 self._settle(index, item, place)
             if item.result is None:
                 done = False
-            place += len(item.operation.objects)
+            place += len(item.objects)
         return True if done or final else None
 
     def _settle(self, index: int, item: Item, place: int) -> None:
@@ -142,6 +145,8 @@ class QueryRound(Reading):
             result = matching.reply.results[index]
             if result.code is Code.LATER:
                 full |= matching.servers
+                continue
+            if result.code is Code.GONE:
                 continue
             for told, servers, histories in self.shown(place, result.histories, matching.servers):
                 answer = result.answer
@@ -181,7 +186,7 @@ class QueryRound(Reading):
             agreed = _agreement_at(self._quorums, item.at, replies)
             if agreed is not None:
                 return agreed
-        objects = item.operation.objects
+        objects = item.objects
         if len(objects) > 1:
             return self._joint_judgement(index, item, replies)
         single = {s: fresh[0] for s, fresh in replies.items()}
@@ -194,7 +199,7 @@ class QueryRound(Reading):
         return judgement
 
     def _joint_judgement(self, index: int, item: Item, replies: dict[int, tuple[Fresh, ...]]) -> Judgement:
-        objects = item.operation.objects
+        objects = item.objects
         if not self._quorums.contains_quorum(mask_of(list(replies))):
             return Unsettled()
         evidence = (*self._evidence((*objects, *self._related(objects, replies))), *item.proofs)

@@ -4,6 +4,7 @@ from typing import Final
 
 from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
+from qunfs.protocol.client.gone import NONE_GONE, find_gone
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
@@ -22,10 +23,19 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
 
     ``ahead``: servers that refused a METHOD; the first step uses views that show them.  A chain of overlapping
     candidates with more objects than fit into one read is cut at the wanted objects.
+
+    Gives the wanted objects that turn out to be gone, if it ends for that reason.
     """
     need = aim = everything = frozenset(wanted)
     progress = _Progress(context)
+    met_tombstone = False
     while True:
+        if met_tombstone:
+            gone = yield from find_gone(context, wanted)
+            if gone:
+                return gone
+            need = aim = everything  # if a sibling is buried, these no longer need it
+            met_tombstone = False
         may_skip_read = progress.has_current_histories()
         # before the read: a plan must not outlive the histories it shows
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
@@ -38,12 +48,14 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         progress.forget_outcome()
         plan = progress.plan(need, aim, 0) if may_skip_read else Stuck()
         everyone = progress.asks_everyone()
+        read: JointRead | None = None
         if not _copies(plan):  # the replies to a barrier hold all that a COPY has to show
-            yield JointRead(context, need, tuple(sorted(aim)), home, everyone)
+            read = JointRead(context, need, tuple(sorted(aim)), home, everyone)
+            yield read
             plan = progress.plan(need, aim, ahead if progress.steps == 0 else 0)
         if isinstance(plan, Ready):
             if aim == everything:
-                return
+                return NONE_GONE
             need = aim = everything
             continue
         if isinstance(plan, NeedObjects) and not progress.cuts_chain and _fit_one_read(need | plan.objects):
@@ -58,6 +70,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         if isinstance(plan, Stuck):
             context.counters["stuck"] += 1
             _note_missing_histories(context, need)
+            met_tombstone = read is not None and read.meets_tombstone()
             continue
         context.counters["repairs"] += 1
         if isinstance(plan, Inline):
@@ -66,7 +79,8 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
             outcome, phase = yield from send(context, plan.prepared, home, everyone)
         progress.note_outcome(outcome.done, phase, need)
         if context.planner.method_views(wanted, frozenset()) is not None:
-            return
+            return NONE_GONE
+        met_tombstone = not outcome.done and phase.meets_tombstone()
 
 
 class _Progress:

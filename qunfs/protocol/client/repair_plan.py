@@ -187,14 +187,17 @@ class Planner:
 
     # ---- METHOD
 
-    def method(self, operation: Operation, fresh: frozenset[int], ahead: int = 0) -> Prepared | None:
+    def method(
+        self, operation: Operation, fresh: frozenset[int], ahead: int = 0, objects: tuple[int, ...] = ()
+    ) -> Prepared | None:
         """A METHOD request from what is held, or None when it does not allow one.
 
         ``fresh`` objects are shown with no history at all: their version is ⟨0⟩.  ``ahead``: whose histories must be
-        shown.
+        shown.  ``objects``: those of the operation that are not gone, if some are.
         """
-        views = self.method_views(operation.objects, fresh, ahead)
-        return None if views is None else self._prepare(Kind.METHOD, operation, views, operation.objects)
+        objects = objects or operation.objects
+        views = self.method_views(objects, fresh, ahead)
+        return None if views is None else self._prepare(Kind.METHOD, operation, views, objects)
 
     def method_views(
         self, objects: Sequence[int], fresh: frozenset[int], ahead: int = 0

@@ -4,14 +4,24 @@ from typing import Final
 
 from qunfs.protocol.client.contention import got_on, lost
 from qunfs.protocol.client.context import ClientContext, Pause, Queue, Running, ids_and_types
+from qunfs.protocol.client.gone import NONE_GONE, find_gone, require_never_run, update_of_removed
 from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.client.repair_plan import Prepared
 from qunfs.protocol.client.update_round import Outcome, UpdateRound, send
-from qunfs.protocol.model.errors import LocalError, NoRoom, OperationRefused, OutcomeUnknown, WrongClock, WrongType
+from qunfs.protocol.model.errors import (
+    LocalError,
+    NoRoom,
+    OperationRefused,
+    OutcomeUnknown,
+    Removed,
+    WrongClock,
+    WrongType,
+)
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, VOID_ANSWER, Call, Code, Operation, time_within
 from qunfs.protocol.model.quorum import mask_of, servers_of
+from qunfs.protocol.model.removal import unpack_ids
 
 CLOCK_TRIES: Final = 3
 _NO_ROOM: Final = "the disks of the replicas are full: free space there"
@@ -39,30 +49,42 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
     operation = _stamp(context, call, ids, types, call.sequence or context.sequence, call.since if call.sequence else 0)
     retries: _Retries | None = None  # most updates need none
     recalls: Recalls | None = None
+    sent_ns = operation.since if call.sequence and not call.is_first_try else 0
+    live, closed = ids, NONE_GONE
     while True:
+        if closed:
+            if call.home in closed:
+                require_never_run(context, sent_ns)
+                return _unless_void(update_of_removed(context.registry, operation))
+            live, closed = tuple([obj for obj in live if obj not in closed]), NONE_GONE
         fresh = call.fresh if retries is None else frozenset()
         ahead = 0 if retries is None else retries.ahead
-        prepared = context.planner.method(operation, fresh, ahead)
+        prepared = context.planner.method(operation, fresh, ahead, live)
         if prepared is None:
-            yield from repair(context, ids, call.home, ahead)
-            prepared = context.planner.method(operation, frozenset())
+            closed = yield from repair(context, live, call.home, ahead)
+            prepared = None if closed else context.planner.method(operation, frozenset(), 0, live)
             if prepared is None:
                 continue
+        sent_ns = sent_ns or operation.client_time
         everyone = call.everyone or (retries is not None and retries.asks_everyone())
         outcome, phase = yield from send(context, prepared, _whom_to_ask(context, prepared, call.home), everyone)
         if outcome.done:
             if context.losses:
-                got_on(context, ids)
+                got_on(context, live)
             if outcome.code is Code.DELEGATED:
                 recalls = recalls or Recalls(context, update, call.credentials)
                 yield from recalls.wait_for(outcome.answer)
                 passes = context.passes.beside(recalls.passes)
                 operation = _operation(context, call, ids, types, operation.sequence, operation.since, passes)
                 continue
-            answer = _result(outcome)
-            if answer == VOID_ANSWER:
-                raise NoRoom(_NO_ROOM)
-            return answer
+            if outcome.code is not Code.GONE:
+                return _unless_void(_result(outcome))
+            live = _without_removed(call, live, unpack_ids(outcome.answer))
+            continue
+        if phase.meets_tombstone():
+            closed = yield from find_gone(context, live)
+            if closed:
+                continue
         if retries is None:
             retries = _Retries(context)
         _raise_refusals(context, phase)
@@ -75,8 +97,9 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
                 VOID, home, NO_ARGUMENT, call.credentials, call.home, session=call.session, sequence=call.sequence
             )
             ids, types = ids_and_types(call)
+            live = ids
             operation = _stamp(context, call, ids, types, operation.sequence, operation.since)
-        pause = retries.failed(phase, ids)
+        pause = retries.failed(phase, live)
         if pause is not None:
             yield pause
 
@@ -211,6 +234,19 @@ def _with_new_time(context: ClientContext, call: Call, operation: Operation) -> 
     return _stamp(context, call, operation.objects, operation.types, operation.sequence, operation.since)
 
 
+def _without_removed(call: Call, objects: tuple[int, ...], removed: frozenset[int]) -> tuple[int, ...]:
+    """The objects on which a group goes on.  If it has no others to go on with, it has never run and never will."""
+    if removed and call.home not in removed:
+        return tuple([obj for obj in objects if obj not in removed])
+    raise NoRoom(_NO_ROOM) if call.method == VOID else refusal_of(Code.GONE)
+
+
+def _unless_void(answer: bytes) -> bytes:
+    if answer == VOID_ANSWER:
+        raise NoRoom(_NO_ROOM)
+    return answer
+
+
 def _result(outcome: Outcome) -> bytes:
     if outcome.code in (Code.OK, Code.FAILED):
         return outcome.answer
@@ -223,6 +259,8 @@ def _result(outcome: Outcome) -> bytes:
 
 def refusal_of(code: Code) -> OperationRefused:
     """The error for a code that comes without an answer."""
+    if code is Code.GONE:
+        return Removed()
     text = f"replicas refused the operation: {code.name.lower().replace('_', ' ')}"
     return WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
 

@@ -221,6 +221,10 @@ class UpdateRound(Phase):
                 met |= servers
         return self._quorums.exceeds_malevolent(met & ~self.later)
 
+    def meets_tombstone(self) -> bool:
+        """Whether any server says that it has buried one of the objects."""
+        return any(reply.status is Status.BUSY and reply.code is Code.GONE for reply, _ in self.update_replies())
+
     def update_replies(self) -> list[tuple[UpdateReply, int]]:
         """What servers replied to the update, and the bitmap of those that did."""
         return [(m.reply, m.servers) for m in self.alike if isinstance(m.reply, UpdateReply)]

@@ -68,6 +68,13 @@ class WrongType(OperationRefused):
     """An object is of another type than the operation says."""
 
 
+class Removed(OperationRefused):
+    """An update would change an object that is removed."""
+
+    def __str__(self) -> str:
+        return "replicas refused the operation: one of its objects is removed"
+
+
 class WrongClock(OperationRefused):
     """The client's clock is too far from those of the replicas."""
 

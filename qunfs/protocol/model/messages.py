@@ -84,13 +84,14 @@ class Status(IntEnum):
     REFUSED = 5
     """Not allowed, or not justified by the views; the answer is a text."""
     BUSY = 6
-    """Over a bound; try again later."""
+    """Over a bound; try again later.  With ``Code.GONE``: one of the objects is buried here."""
 
 
 class QueryItem(NamedTuple):
     """One query, or with no operation a plain read of histories; all objects of an item are read together."""
 
     objects: tuple[int, ...]
+    """The method sees further objects of the operation as removed."""
     held: tuple[bytes, ...]
     """Per object the head of the digest of the history the client holds from this server, or empty."""
     operation: bytes = b""
@@ -214,7 +215,7 @@ class Begin(NamedTuple):
 
 
 class Recall(NamedTuple):
-    """Between servers: asks for the histories of ``objects``, or if there are none, of the ids above ``after``."""
+    """Asks for the histories of ``objects``.  A server may name none, and gets those of the ids above ``after``."""
 
     after: int
     most: int
@@ -454,6 +455,14 @@ class RecallReply(NamedTuple):
     known: bool
     histories: tuple[tuple[int, bytes], ...] = ()
     more: bool = False
+    closed: tuple[int, ...] = ()
+    """Those of the objects that the server has closed."""
+    lives: tuple[int, ...] = ()
+    """The life of each server, as the sender has noted it."""
+
+    def closed_or_buried(self) -> list[int]:
+        """The objects that the sender knows to be dead for good."""
+        return [*self.closed, *[obj for obj, wire in self.histories if wire == TOMBSTONE]]
 
     def pack(self, number: int) -> bytes:
         """The payload."""

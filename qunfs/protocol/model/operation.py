@@ -484,6 +484,8 @@ class Call:
     session: bytes = NO_SESSION
     sequence: int = 0
     """Both for an update that must run once although several processes may send it; 0: the client numbers it."""
+    is_first_try: bool = False
+    """For an update that the caller has numbered: no process has sent it before."""
     since: int = 1
     """With them: a time, in ns of the wall clock, that all those processes give; best just before the first sends."""
 

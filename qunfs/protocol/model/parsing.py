@@ -184,7 +184,7 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
     if at != end:
         raise MalformedMessage("histories of other lengths than the outline says")
     objects = tuple([v.obj for v in views])
-    if not objects or (operation is not None and (objects != operation.objects or session != operation.session)):
+    if not objects or (operation is not None and not _fit(operation, objects, session)):
         raise MalformedMessage("views do not fit the operation")
     shown = 0
     for histories in views:
@@ -196,6 +196,13 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
         raise MalformedMessage("column of MACs of a wrong length")
     outline = payload[_BODY:outline_end]
     return number, Update(Request(kind, client, session, operation, views, evidence, outline), column)
+
+
+def _fit(operation: Operation, objects: tuple[int, ...], session: bytes) -> bool:
+    """Whether a request has views of an operation's objects.  It may leave out removed ones, but not the home."""
+    if session != operation.session:
+        return False
+    return objects == operation.objects or (operation.home in objects and set(objects) <= set(operation.objects))
 
 
 def _sets_untrusted(
@@ -562,7 +569,7 @@ def _begin_reply_untrusted(value: object) -> BeginReply:
 
 
 def _recall_reply_untrusted(value: object) -> RecallReply:
-    known, listed, more = _fields_untrusted(value, bool, tuple, bool)
+    known, listed, more, closed, lives = _fields_untrusted(value, bool, tuple, bool, tuple, tuple)
     below, histories = 0, []
     for item in _list_untrusted(listed, DEFAULT_LIMITS.roll_entries_max):
         obj, wire = _fields_untrusted(item, int, bytes)
@@ -572,7 +579,8 @@ def _recall_reply_untrusted(value: object) -> RecallReply:
         histories.append((obj, wire))
     if more and not histories:
         raise MalformedMessage("a page of nothing with more to come")
-    return RecallReply(known, tuple(histories), more)
+    ids = tuple([_object_untrusted(obj) for obj in _list_untrusted(closed, len(histories))])
+    return RecallReply(known, tuple(histories), more, ids, _lives_untrusted(lives))
 
 
 def _roll_reply_untrusted(value: object) -> RollReply:

@@ -14,6 +14,7 @@ from qunfs.protocol.model.errors import StorageError, VersionMissing
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import (
     CHAIN,
+    FINAL_KEY,
     NO_ARGUMENT,
     TYPE_KEY,
     Code,
@@ -26,9 +27,10 @@ from qunfs.protocol.model.operation import (
     Registry,
 )
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.removal import pack_ids, rows_of_removed
 from qunfs.protocol.replica.duplicates import key_of, recall, remember
 from qunfs.protocol.replica.marks import Earlier, in_the_way, note_disturbance, with_report
-from qunfs.protocol.store.interface import Overlay
+from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
 
 class Execution:
@@ -51,6 +53,7 @@ _OK: Final = Code.OK
 _FAILED: Final = Code.FAILED
 _WRONG_TYPE: Final = Execution(Code.WRONG_TYPE, b"", effective=False)
 _BAD_ARGUMENT: Final = Execution(Code.BAD_ARGUMENT, b"", effective=False)
+_GONE: Final = Execution(Code.GONE, b"", effective=False)
 _NOTHING_EARLIER: Final[Earlier] = {}
 _DIGEST_BYTES: Final = 16
 _GROUP_ANSWER_MAX: Final = 64 * 1024
@@ -88,6 +91,8 @@ def run_update(
     leases = in_the_way(operation, views)
     if leases:
         return Execution(Code.DELEGATED, leases, effective=False)
+    final = [obj for obj, view in views.items() if view.get(FINAL_KEY) is not None]
+    views = with_removed(operation, views)
     if not operation.members:
         execution = _run_marked(method, operation, views, _NOTHING_EARLIER, True)
     elif operation.method == CHAIN:
@@ -96,12 +101,32 @@ def run_update(
         execution = _run_group(registry, operation.members, views)
     if execution.code is not _OK:
         return execution
+    if final:
+        return Execution(Code.GONE, pack_ids(final), effective=False)
     if len(execution.answer) > _ANSWER_MAX:
         return _BAD_ARGUMENT
     if remember(home, key, entry, operation, execution.answer, limits.sessions_per_client) and registry is not None:
         for sweeper in registry.sweepers:
             sweeper(home, operation.client_time)
     return execution
+
+
+def with_removed(operation: Operation, views: dict[int, Overlay]) -> dict[int, Overlay]:
+    """Views of all objects of an operation; those that its request leaves out look removed."""
+    if len(views) == len(operation.objects):
+        return views
+    return {
+        obj: views.get(obj) or Overlay(NO_ROWS, b"", rows_of_removed(operation.types[place]))
+        for place, obj in enumerate(operation.objects)
+    }
+
+
+def _names_removed(views: dict[int, Overlay]) -> bool:
+    """A method that does has no effect, whatever it says: a client may leave out an object that is not removed."""
+    for view in views.values():  # noqa: SIM110 - a generator costs more than all of this
+        if view.get(FINAL_KEY) is not None:
+            return True
+    return False
 
 
 def run_method(method: Method, operation: Operation, views: dict[int, Overlay]) -> Execution:
@@ -120,9 +145,12 @@ def run_method(method: Method, operation: Operation, views: dict[int, Overlay]) 
 def _run_marked(
     method: Method, operation: Operation, views: dict[int, Overlay], earlier: Earlier, reports: bool
 ) -> Execution:
+    names_removed = _names_removed(views)
     execution = run_method(method, operation, views)
     if execution.code is not _OK:
         return execution
+    if names_removed:
+        return _GONE
     if operation.passes or earlier:  # otherwise another's mark would have been in the way
         note_disturbance(operation.lease, views, earlier)
     if reports and operation.lease:

@@ -7,6 +7,8 @@ from qunfs.protocol.model.messages import Begin, Recall
 
 NUMBER_MAX: Final = 0xFFFFFFFF
 """The highest number that a message can carry."""
+INQUIRIES: Final = 1 << 31
+"""The numbers of these questions stay below; those of a burial begin here."""
 ASK_AGAIN_S: Final = 0.25
 """How long another server may take before it is asked again."""
 
@@ -25,7 +27,7 @@ class Inquiry:
 
     def begin_anew(self) -> None:
         """Another question begins."""
-        self._number = (self._number + 1) & NUMBER_MAX
+        self._number = (self._number + 1) % INQUIRIES
         self._asked.clear()
 
     def ask(

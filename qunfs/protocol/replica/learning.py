@@ -12,15 +12,17 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
-from qunfs.protocol.model.errors import ObjectDamaged
+from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
+from qunfs.protocol.replica.closing import Witnesses, is_closed
 from qunfs.protocol.replica.inquiry import ASK_AGAIN_S, Inquiry
 from qunfs.protocol.replica.learning_rule import (
     Found,
+    found_closed,
     found_in,
     history_in,
     least_time,
@@ -51,8 +53,10 @@ Group = dict[int, Found]
 """Objects that are taken over together."""
 
 
-def answer_recall(store: StoreView, question: Recall, lacking: Collection[int] | None) -> RecallReply:
-    """What a server has accepted of some objects, for one that has lost it.
+def answer_recall(
+    store: StoreView, question: Recall, lacking: Collection[int] | None, before_ns: int = 0
+) -> RecallReply:
+    """What a server has accepted of some objects, and which it has closed: those removed before ``before_ns``.
 
     Objects that it is ``lacking`` itself get empty bytes; ``lacking`` is None if it does not yet know which they are.
     """
@@ -60,17 +64,25 @@ def answer_recall(store: StoreView, question: Recall, lacking: Collection[int] |
         return RecallReply(False)
     if question.objects:
         ids = sorted(set(question.objects))
-        return RecallReply(True, tuple([(obj, b"" if obj in lacking else _wire_of(store, obj)) for obj in ids]))
+        named = tuple([(obj, b"" if obj in lacking else _wire_of(store, obj)) for obj in ids])
+        return RecallReply(True, named, False, _closed(store, named, before_ns))
     listed, more = store.histories(question.after, question.most)
     if lacking:
         end = listed[-1][0] if more else _END
         listed = sorted({**dict(listed), **{obj: b"" for obj in lacking if question.after < obj <= end}}.items())
-    return RecallReply(True, tuple(listed), more)
+    final = dict(store.ended(question.after, question.most)[0])  # so that the others need not be loaded
+    return RecallReply(True, tuple(listed), more, _closed(store, [one for one in listed if one[0] in final], before_ns))
+
+
+def _closed(store: StoreView, listed: Iterable[tuple[int, bytes]], before_ns: int) -> tuple[int, ...]:
+    return tuple([obj for obj, wire in listed if wire not in (b"", TOMBSTONE) and is_closed(store, obj, before_ns)])
 
 
 def _wire_of(store: StoreView, obj: int) -> bytes:
     try:
         return store.history(obj).wire
+    except ObjectBuried:
+        return TOMBSTONE
     except ObjectDamaged:
         return b""
 
@@ -255,9 +267,10 @@ class Learning:
             self._wait_longer_next_time()
             return False
         without: dict[int, int] = {}
+        witnesses = Witnesses(self._quorums, self._recalls)
         for server, reply in self._recalls.items():
             for obj, wire in reply.histories:
-                if not wire:
+                if wire in (b"", TOMBSTONE) and not witnesses.show_burial(obj):
                     without[obj] = without.get(obj, 0) | 1 << server
         replied = mask_of(list(self._recalls))
         if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
@@ -311,9 +324,13 @@ class Learning:
             shown = {s: listed for s, listed in shown.items() if reach[s] >= self._end}
             ids = sorted({obj for listed in shown.values() for obj in listed if obj <= self._end})
         found: dict[int, Found] = {}
+        witnesses = Witnesses(self._quorums, self._recalls)
         for obj in ids:
+            if witnesses.show_burial(obj):
+                self._store.bury(obj)
+                continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
-            settled = self._settled(obj, histories)
+            settled = found_closed(self._quorums, histories, witnesses.closed(obj)) or self._settled(obj, histories)
             if settled is not None:
                 found[obj] = settled
         for obj in ids:

@@ -14,9 +14,11 @@ from qunfs.protocol.model.history import (
     Kind,
     LogicalTimestamp,
     ReplicaHistory,
+    Segment,
     parse_history_untrusted,
 )
-from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
+from qunfs.protocol.replica.acceptance import based_on_head
 
 
 class Found(NamedTuple):
@@ -68,8 +70,30 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
             return Found(ReplicaHistory((head,)), holders, True)
         if _is_credible(quorums, shown_by[history]):
             bases = mask_of([s for s, other in histories.items() if other.base.segment == head.segment])
-            return Found(history, holders, quorums.exceeds_malevolent(bases))
+            if quorums.exceeds_malevolent(bases):  # this server may have been one of them
+                return Found(based_on_head(history), holders, True)
+            return Found(history, holders, False)
     return None
+
+
+def found_closed(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], closers: int) -> Found | None:
+    """The final version of an object, if more servers than can lie have closed it.  Others may have buried it.
+
+    Its earliest record is taken, so that a liar cannot choose a late time.
+    """
+    holders: dict[Segment, int] = {}
+    for server, history in histories.items():
+        if closers >> server & 1:
+            holders[history.base.segment] = holders.get(history.base.segment, 0) | 1 << server
+    for servers in holders.values():
+        if quorums.exceeds_malevolent(servers):
+            record = min([histories[server].base for server in servers_of(servers)], key=_by_time)
+            return Found(ReplicaHistory((record,)), servers, True)
+    return None
+
+
+def _by_time(record: Candidate) -> LogicalTimestamp:
+    return record.lt
 
 
 def newest_established(found: Found) -> LogicalTimestamp:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.errors import VersionMissing
+from qunfs.protocol.model.errors import ObjectBuried, VersionMissing
 from qunfs.protocol.model.history import (
     LT_BYTES,
     ZERO_HISTORY,
@@ -25,7 +25,7 @@ from qunfs.protocol.model.operation import (
     parse_operation_untrusted,
 )
 from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal
-from qunfs.protocol.replica.execution import run_query
+from qunfs.protocol.replica.execution import run_query, with_removed
 from qunfs.protocol.store.interface import StoreView
 
 _OK: Final = Code.OK
@@ -59,11 +59,13 @@ class Reader:
         """The results for a client with these rights, if any; what the reply has no room for is put off."""
         parts = ResultParts()
         for item in items:
-            if parts.size < bytes_max:
+            if parts.size >= bytes_max:
+                _leave_unanswered(item, Code.LATER, parts)
+                continue
+            try:
                 self._answer_item(item, rights, parts, client, now)
-            else:
-                count = len(item.objects)
-                parts.add(Code.LATER, [_NO_VERSION] * count, b"", [_UNCHANGED] * count)
+            except ObjectBuried:
+                _leave_unanswered(item, Code.GONE, parts)
         return parts
 
     def _answer_item(self, item: QueryItem, rights: Rights | None, parts: ResultParts, client: int, now: float) -> None:
@@ -93,7 +95,7 @@ class Reader:
         if (
             method is None
             or method.kind is not _QUERY
-            or operation.objects != objects
+            or (operation.objects != objects and not set(objects) < set(operation.objects))
             or rights is None
             or credentials_refusal(rights, operation) is not None
         ):
@@ -107,7 +109,7 @@ class Reader:
                     parts.size += _CHANGE_BYTES * len(self.store.kept(objects[place]))
         try:
             views = {obj: self.store.open(obj, lts[place]) for place, obj in enumerate(objects)}
-            execution = run_query(method, operation, views)
+            execution = run_query(method, operation, with_removed(operation, views))
         except VersionMissing:
             parts.add(Code.NO_VERSION, heads, b"", shown)
             return
@@ -133,7 +135,10 @@ class Reader:
         follower = self._registry.find(name, operation.version)
         if follower is None:
             return None
-        history = self.store.history(obj)
+        try:
+            history = self.store.history(obj)
+        except ObjectBuried:  # this replica is behind on the directory
+            return None
         head = history.head
         onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)
         result = run_query(follower, onward, {obj: self.store.open(obj, head.src)})
@@ -149,6 +154,11 @@ class Reader:
         if self._patience is not None:
             self._patience.try_with(client, 1.0, now)
         return False
+
+
+def _leave_unanswered(item: QueryItem, code: Code, parts: ResultParts) -> None:
+    count = len(item.objects)
+    parts.add(code, [_NO_VERSION] * count, b"", [_UNCHANGED] * count)
 
 
 def _split(named: bytes) -> list[bytes]:

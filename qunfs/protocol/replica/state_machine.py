@@ -17,7 +17,14 @@ from mypy_extensions import mypyc_attr
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.classify import Request, RequestRefused, Setup, setup
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.errors import MalformedMessage, NotThoughtOf, ObjectDamaged, StorageError, VersionMissing
+from qunfs.protocol.model.errors import (
+    MalformedMessage,
+    NotThoughtOf,
+    ObjectBuried,
+    ObjectDamaged,
+    StorageError,
+    VersionMissing,
+)
 from qunfs.protocol.model.evidence import Evidence, Ground
 from qunfs.protocol.model.history import (
     ZERO_HISTORY,
@@ -75,11 +82,14 @@ from qunfs.protocol.replica.admission import (
     may_list,
     refusal,
 )
+from qunfs.protocol.replica.burial import Burial
+from qunfs.protocol.replica.closing import due_before
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.guarded_store import GuardedStore
+from qunfs.protocol.replica.inquiry import INQUIRIES
 from qunfs.protocol.replica.learning import answer_recall
 from qunfs.protocol.replica.life_numbers import Life
 from qunfs.protocol.replica.litter import LitterLimit
@@ -169,6 +179,7 @@ class Replica:
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
         self._lives = Lives(server, quorums, store, authenticator)
+        self._burial = Burial(server, quorums, store, self._lives.numbers)
         self._bare_store = store
         """``store`` hides the objects that are still to be learnt anew; this does not."""
         self._beginning: Beginning | None = None
@@ -222,16 +233,16 @@ class Replica:
         """
         try:
             return self._take(origin, payload, now, wall_ns)
-        except ObjectDamaged:
-            return self._refuse_damaged(origin, payload)
+        except ObjectDamaged as error:
+            return self._refuse_damaged(origin, payload, isinstance(error, ObjectBuried))
 
-    def _refuse_damaged(self, origin: Origin, payload: bytes) -> list[Send]:
-        """Others have the object that a message is about: say at once that this replica does not."""
+    def _refuse_damaged(self, origin: Origin, payload: bytes, is_buried: bool) -> list[Send]:
+        """Others may have the object that a message is about: say at once that this replica does not."""
         kind, number = payload[0], number_untrusted(payload)
         if kind in _REPLY_TYPES:
             return self._outgoing()
-        self.counters["damaged_refused"] += 1
-        reply = UpdateReply(Status.BUSY).pack(number)
+        self.counters["buried_refused" if is_buried else "damaged_refused"] += 1
+        reply = UpdateReply(Status.BUSY, Code.GONE if is_buried else _OK).pack(number)
         if kind == Type.SYNC:
             reply = SyncReply(False, b"", (), False).pack(number)
         elif kind == Type.VOUCH:
@@ -258,7 +269,9 @@ class Replica:
             elif isinstance(message, Adopt):
                 outcome = self._adopt(origin, message, payload, now, wall_ns)
                 reply = None if outcome is None else outcome.pack(number)
-            elif isinstance(message, Vouch | Sync | ClockQuestion | Begin | Recall):
+            elif isinstance(message, Recall):
+                reply = self._recall(origin, message, wall_ns).pack(number)
+            elif isinstance(message, Vouch | Sync | ClockQuestion | Begin):
                 reply = self._answer_peer(origin, number, message, now, wall_ns)
             elif isinstance(message, AskTurns):
                 if self._rights_of(origin) is not None:
@@ -292,7 +305,24 @@ class Replica:
             self._lives.tick(now)
         if self._life is not None:
             self._life.tick(now, wall_ns)
-        return sends + self._outgoing()
+        return sends + self._bury(now, wall_ns) + self._outgoing()
+
+    def sweep(self, now: float, wall_ns: int) -> list[Send]:
+        """Begin to bury what is dead, if it is time; the driver calls it every second or so."""
+        self._burial.begin_what_is_due(self.limits, now)
+        return self._bury(now, wall_ns)
+
+    def hurry(self) -> None:
+        """Begin that now, for all objects; ``burial_passes`` in the status grows when it is done."""
+        self._burial.hurry()
+
+    def _may_bury(self) -> bool:
+        return self._burial.is_busy and self._beginning is None and self.room is not Room.NONE
+
+    def _bury(self, now: float, wall_ns: int) -> list[Send]:
+        if self._may_bury():
+            self._burial.tick(self.limits, now, wall_ns)
+        return _to_servers(self._burial.outgoing)
 
     def mark_time(self, now: float) -> list[Send]:
         """Let the others recognise earlier copies of the data as outdated; to be called every few seconds.
@@ -319,7 +349,9 @@ class Replica:
         return self._outgoing()
 
     def busy(self) -> bool:
-        """Whether object syncs are under way, or clients take turns."""
+        """Whether object syncs or burials are under way, or clients take turns."""
+        if self._may_bury():
+            return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
         return len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._lives.are_untold or is_beginning
 
@@ -337,7 +369,8 @@ class Replica:
         suspects = [(f.server, f.ground.value, f.times, f.first_ns, f.last_ns) for f in self._evidence.findings()]
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
-        told = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
+        told: dict[str, Any] = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
+        told["burial_passes"] = self._burial.passes
         unnoted = {"unnoted": True} if self.is_unnoted else {}
         return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
 
@@ -654,7 +687,7 @@ class Replica:
         self,
         origin: Origin,
         number: int,
-        question: Vouch | Sync | ClockQuestion | Begin | Recall,
+        question: Vouch | Sync | ClockQuestion | Begin,
         now: float,
         wall_ns: int,
     ) -> bytes:
@@ -664,13 +697,17 @@ class Replica:
             return ClockReply(int(self._common_clock.read(now, wall_ns) * 1e6)).pack(number)
         if isinstance(question, Begin):
             return self._begin_of(origin.principal, question, now, wall_ns).pack(number)
-        if isinstance(question, Recall):
-            lacking = () if self._beginning is None else self._beginning.lacking()
-            return answer_recall(self._bare_store, question, lacking).pack(number)
         if isinstance(question, Vouch):
             return answer_vouch(self.store, question).pack(number)
         self.counters["sync_chunks_served"] += 1
         return answer_sync(self.store, question, self.limits).pack(number)
+
+    def _recall(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
+        if not origin.is_server and not question.objects:
+            raise MalformedMessage("a client asked what servers ask each other")
+        lacking = () if self._beginning is None else self._beginning.lacking()
+        reply = answer_recall(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
+        return reply._replace(lives=self._lives.numbers())
 
     def _peer_reply(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         if not origin.is_server:
@@ -682,6 +719,8 @@ class Replica:
         if isinstance(reply, LivesReply):
             self._lives.told(origin.principal, number == WANTS_REPLY, reply.numbers, now, wall_ns)
             return self._outgoing()
+        if isinstance(reply, RecallReply) and number >= INQUIRIES:
+            return self._bury(now, wall_ns) if self._burial.told(origin.principal, number, reply) else []
         if isinstance(reply, BeginReply | RecallReply):
             if self._life is not None:
                 self._life.told(origin.principal, number, reply, now, wall_ns)

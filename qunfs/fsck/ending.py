@@ -1,0 +1,50 @@
+"""Objects that an earlier release has removed.  Their last version is not final, so replicas cannot bury them."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from qunfs.fsck.census import Census
+from qunfs.fsck.histories import Replicas
+from qunfs.fsck.walk import SUPERUSER, replies
+from qunfs.nfs.calls import parse_answer, query_call
+from qunfs.objects.ids import type_of
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
+from qunfs.protocol.model.quorum import QuorumSystem
+
+_READ_TOGETHER: Final = 1024
+_AT_ONCE: Final = 16
+"""Updates under way together."""
+
+
+async def end_removed(
+    core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]
+) -> int:
+    """Give all such objects a final version; how many there were.  Raises LocalError when too few replicas answer."""
+    absent: list[int] = []
+    census = Census(replicas, quorums, on_progress)
+    census.on_absent = absent.append
+    await census.take(lambda _present: None)
+    ended = 0
+    at_once = trio.CapacityLimiter(_AT_ONCE)
+
+    async def end(obj: int) -> None:
+        nonlocal ended
+        call = Call("fsck.end", ((obj, type_of(obj)),), NO_ARGUMENT, SUPERUSER, home=obj, everyone=True)
+        async with at_once:
+            with suppress(OperationRefused, OutcomeUnknown):  # somebody else has been quicker
+                is_ended = parse_answer(await core.update(call)).ok
+                ended += is_ended
+
+    for start in range(0, len(absent), _READ_TOGETHER):
+        some = absent[start : start + _READ_TOGETHER]
+        said = await replies(core, [query_call(SUPERUSER, "fsck.may_end", obj) for obj in some])
+        async with trio.open_nursery() as nursery:
+            for obj, reply in zip(some, said, strict=True):
+                if reply is not None and reply.ok and reply.result:
+                    nursery.start_soon(end, obj)
+        on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
+    return ended

@@ -1,0 +1,133 @@
+"""Objects removed long ago: how a client finds out, and answers for them (docs/protocol.md, "Dead objects")."""
+
+from collections.abc import Generator, Iterator, Sequence
+from typing import Any, Final
+
+import msgpack
+
+from qunfs.protocol.client.context import ClientContext, Step
+from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
+from qunfs.protocol.model.errors import OutcomeUnknown, Removed
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Recall, RecallReply
+from qunfs.protocol.model.operation import (
+    AGO_MAX_NS,
+    CHAIN,
+    GROUP,
+    VOID,
+    Code,
+    Context,
+    MethodFailed,
+    ObjectView,
+    Operation,
+    Registry,
+)
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.model.removal import rows_of_removed
+
+NONE_GONE: Final[frozenset[int]] = frozenset()
+_ASKED_MAX: Final = DEFAULT_LIMITS.roll_entries_max
+_CLOCKS: Final = 3
+"""Between a removal and this client's reckoning lie the remover's clock, a replica's, and its own."""
+
+
+def find_gone(context: ClientContext, objects: Sequence[int]) -> Generator[Step, Any, frozenset[int]]:
+    """Those of some objects that more servers than can lie have closed or buried."""
+    context.counters["inquests"] += 1
+    ids = tuple(sorted(set(objects)))[:_ASKED_MAX]
+    gone: frozenset[int] = yield _Inquest(context.quorums, context.trust.preference(ids[0]).to_ask, ids)
+    return gone
+
+
+class _Inquest(Phase):
+    """One quorum is enough: once a correct server has buried an object, every quorum shows that it is gone."""
+
+    __slots__ = ("_question", "_quorums")
+
+    def __init__(self, quorums: QuorumSystem, order: Sequence[int], ids: tuple[int, ...]) -> None:
+        super().__init__("INQUEST", order, (ids,))
+        self._quorums: Final = quorums
+        self._question: Final = Recall(0, len(ids), ids)
+
+    def message(self, _server: int) -> bytes:
+        return self._question.pack(self.number)
+
+    def note(self, _alike: MatchingReplies, _servers: int) -> None:
+        """Nothing to remember."""
+
+    def judge(self, final: bool) -> frozenset[int] | None:
+        if not self._quorums.contains_quorum(self.replied):
+            return None
+        witnesses = dict.fromkeys(self._question.objects, 0)
+        knowing = 0
+        for matching in self.alike:
+            reply = matching.reply
+            if isinstance(reply, RecallReply) and reply.known:
+                knowing |= matching.servers
+                for obj in reply.closed_or_buried():
+                    if obj in witnesses:
+                        witnesses[obj] |= matching.servers
+        gone = frozenset([obj for obj, servers in witnesses.items() if self._quorums.exceeds_malevolent(servers)])
+        return gone if gone or final or self._quorums.contains_quorum(knowing) else None
+
+
+def require_never_run(context: ClientContext, sent_ns: int) -> None:
+    """Raises OutcomeUnknown unless an update is too young to have run before its home, which is closed, was removed.
+
+    ``sent_ns``: it was not sent before this time; 0 if never.
+    """
+    limits = context.limits
+    young_ns = int(limits.bury_after_s * 1e9) - _CLOCKS * limits.client_time_window_ns - AGO_MAX_NS
+    if sent_ns and max(0, context.wall_ns() - sent_ns) >= young_ns:
+        raise OutcomeUnknown(
+            "the file or directory was removed long ago, and with it the record of whether this update took effect"
+        )
+
+
+def update_of_removed(registry: Registry, operation: Operation) -> bytes:
+    """The answer of an update that has never run, and whose home is removed.  Raises Removed if it gives no refusal."""
+    if operation.method == GROUP:
+        outcomes = [outcome_on_removed(registry, member) for member in operation.members]
+        return pack(
+            [(int(code), answer) if code is Code.FAILED else (int(Code.GONE), b"") for code, answer in outcomes]
+        )
+    if operation.method == CHAIN:  # the first member has the same home
+        return pack((0, b"", update_of_removed(registry, operation.members[0])))
+    code, answer = outcome_on_removed(registry, operation)
+    if code is not Code.FAILED and operation.method != VOID:
+        raise Removed
+    return answer
+
+
+def outcome_on_removed(registry: Registry, operation: Operation) -> tuple[Code, bytes]:
+    """What a method says if all its objects are removed.  That depends on nothing, so the client can tell itself."""
+    method = registry.find(operation.method, operation.version)
+    if method is None:
+        return Code.BAD_ARGUMENT, b""
+    views: dict[int, ObjectView] = {obj: _Nothing(operation.types[at]) for at, obj in enumerate(operation.objects)}
+    try:
+        argument = msgpack.unpackb(operation.argument, use_list=False)
+        answer = method.body(views, Context(operation.objects, argument, operation.credentials, operation.client_time))
+    except Exception:  # as at a replica, a malformed argument can surface as anything
+        return Code.BAD_ARGUMENT, b""
+    return (Code.FAILED, answer.answer) if isinstance(answer, MethodFailed) else (Code.OK, answer)
+
+
+class _Nothing:
+    """The state of a removed object; what is written is lost."""
+
+    def __init__(self, kind: str) -> None:
+        self._rows: Final = rows_of_removed(kind)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._rows.get(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        """Nothing is kept."""
+
+    def delete(self, key: bytes) -> None:
+        """Nothing is kept."""
+
+    def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:  # noqa: ARG002
+        return iter(())

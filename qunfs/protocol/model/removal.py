@@ -1,0 +1,35 @@
+"""The *final* version of an object: the one that removes it.  Nothing builds on it."""
+
+import struct
+from collections.abc import Iterable
+from typing import Final
+
+from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY, ObjectView
+
+_WORD: Final = struct.Struct(">Q")
+
+
+def make_final(view: ObjectView, now_ns: int) -> None:
+    """For a method that has deleted all rows of an object which methods see."""
+    view.put(FINAL_KEY, _WORD.pack(now_ns))
+
+
+def removed_at(view: ObjectView) -> int | None:
+    """When an object was removed, in ns; None if the version is not final."""
+    row = view.get(FINAL_KEY)
+    return None if row is None else int.from_bytes(row, "big")
+
+
+def rows_of_removed(kind: str) -> dict[bytes, bytes | None]:
+    """What a method sees of an object that its request leaves out.  No time is in it, as there is in a real one."""
+    return {TYPE_KEY: kind.encode(), FINAL_KEY: b""}
+
+
+def pack_ids(objects: Iterable[int]) -> bytes:
+    """The answer that goes with ``Code.GONE``."""
+    return b"".join([_WORD.pack(obj) for obj in objects])
+
+
+def unpack_ids(answer: bytes) -> frozenset[int]:
+    """The objects in such an answer."""
+    return frozenset([int.from_bytes(answer[at : at + _WORD.size], "big") for at in range(0, len(answer), _WORD.size)])

@@ -1,0 +1,183 @@
+"""Burial: a replica asks the others about its objects, a page at a time, and keeps only tombstones of the dead ones.
+
+It goes often through the objects that it holds as removed, and seldom through all: it may have missed a removal.
+docs/protocol.md, "Dead objects", has the argument.  Nothing waits here: replies and ticks move it on.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from qunfs.protocol.model.classify import proven
+from qunfs.protocol.model.errors import ObjectDamaged
+from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.replica.acceptance import based_on_head, prove_elsewhere
+from qunfs.protocol.replica.closing import Witnesses, due_before, is_closed, is_due
+from qunfs.protocol.replica.inquiry import INQUIRIES
+from qunfs.protocol.replica.learning_rule import history_in
+from qunfs.protocol.store.interface import StoreView
+
+PAGE: Final = 64
+"""Objects asked about at once: a few milliseconds for each replica."""
+_LOOKED_AT: Final = 512
+"""Ids read from the store in one step."""
+_PASSES: Final = 10
+"""Passes through the removed objects within ``bury_after_s``."""
+_ALL_EVERY: Final = 24
+"""A pass through all objects begins after so many times ``bury_after_s``."""
+_ALL_PAUSE_S: Final = 0.5
+"""Between its pages: a million objects take two hours."""
+_LATE_S: Final = 2.0
+"""How long others have to reply.  One that is later is not waited for beyond a quorum, until it has replied again."""
+
+
+class _Pass:
+    """One way through the objects by ascending id."""
+
+    def __init__(self) -> None:
+        self.after = 0
+        self.begins_at: float | None = None
+        self.is_on = False
+        self.is_hurried = False
+
+    def begin(self) -> None:
+        self.after, self.is_on = 0, True
+
+
+class Burial:
+    """``lives()`` are those that this server has noted.  ``outgoing`` is drained by the replica after every call."""
+
+    def __init__(
+        self, server: int, quorums: QuorumSystem, store: StoreView, lives: Callable[[], tuple[int, ...]]
+    ) -> None:
+        self._server, self._quorums, self._store, self._lives = server, quorums, store, lives
+        self._others = (1 << quorums.n) - 1 & ~(1 << server)
+        self._removed, self._all = _Pass(), _Pass()
+        self._all_goes_on_at = 0.0
+        self._page: tuple[int, ...] = ()
+        self._number = 0
+        self._asked_at = 0.0
+        self._replies: dict[int, RecallReply] = {}
+        self._late = 0
+        self._is_counted = False
+        """Whether the end of the present passes is still to be counted."""
+        self.passes = 0
+        """How often it has come to the end of the removed objects, and if it was hurried of all."""
+        self.outgoing: list[tuple[int, bytes]] = []
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it wants ticks."""
+        return len(self._page) > 0 or self._removed.is_on or self._all.is_on or self._is_counted
+
+    def hurry(self) -> None:
+        """Go through everything now."""
+        for one in (self._removed, self._all):
+            one.begin()
+            one.is_hurried = True
+        self._is_counted = True
+
+    def begin_what_is_due(self, limits: Limits, now: float) -> None:
+        """Begin the passes whose time has come.  The first of each comes soon after a start."""
+        often_s = limits.bury_after_s / _PASSES
+        for one, every_s in ((self._removed, often_s), (self._all, limits.bury_after_s * _ALL_EVERY)):
+            one.begins_at = now + often_s if one.begins_at is None else min(one.begins_at, now + every_s)
+            if now >= one.begins_at and not one.is_on:
+                one.begin()
+                one.begins_at = now + every_s
+        self._is_counted = self._is_counted or self._removed.is_on
+
+    def tick(self, limits: Limits, now: float, wall_ns: int) -> None:
+        """Judge the page at hand if nobody else is waited for, and ask about the next."""
+        before_ns = due_before(limits, wall_ns)
+        if self._page:
+            if not self._has_heard_enough(now):
+                return
+            self._late = self._others & ~mask_of(list(self._replies))
+            self._judge(before_ns)
+        self._page = self._next_page(before_ns, now)
+        if self._page:
+            self._ask(now)
+        elif self._is_counted and not self._removed.is_on and not self._all.is_hurried:
+            self.passes += 1
+            self._is_counted = False
+
+    def told(self, server: int, number: int, reply: RecallReply) -> bool:
+        """Another server's reply; whether the next page is wanted without waiting for a tick."""
+        self._late &= ~(1 << server)
+        if not self._page or number != INQUIRIES + self._number:
+            return False
+        self._replies[server] = reply
+        return self._removed.is_on or self._all.is_hurried
+
+    # ---- asking
+
+    def _next_page(self, before_ns: int, now: float) -> tuple[int, ...]:
+        if self._removed.is_on:
+            ended, more = self._store.ended(self._removed.after, _LOOKED_AT)
+            return _page_of(self._removed, [(obj, time < before_ns) for obj, time in ended], more)
+        if self._all.is_on and (self._all.is_hurried or now >= self._all_goes_on_at):
+            listed, more = self._store.histories(self._all.after, _LOOKED_AT)
+            page = _page_of(self._all, [(obj, wire != TOMBSTONE) for obj, wire in listed], more)
+            self._all_goes_on_at = now + _ALL_PAUSE_S * len(page) / PAGE
+            return page
+        return ()
+
+    def _ask(self, now: float) -> None:
+        self._number = (self._number + 1) % INQUIRIES
+        self._asked_at = now
+        self._replies.clear()
+        question = Recall(0, PAGE, self._page).pack(INQUIRIES + self._number)
+        self.outgoing += [(server, question) for server in range(self._quorums.n) if server != self._server]
+
+    def _has_heard_enough(self, now: float) -> bool:
+        replied = mask_of(list(self._replies))
+        is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
+        return (is_quorum and not self._others & ~replied & ~self._late) or now >= self._asked_at + _LATE_S
+
+    # ---- judging
+
+    def _judge(self, before_ns: int) -> None:
+        """What a server has said in an earlier life, or before it knew of another's new one, counts for nothing."""
+        lives = self._lives()
+        replies = {server: reply for server, reply in self._replies.items() if reply.lives == lives}
+        witnesses = Witnesses(self._quorums, replies)
+        shown = {server: dict(reply.histories) for server, reply in replies.items()}
+        for obj in self._page:
+            with suppress(ObjectDamaged):
+                self._close(obj, shown, before_ns)
+            if is_closed(self._store, obj, before_ns):
+                witnesses.add_closed(obj, self._server)
+            if witnesses.allow_burial(obj):
+                self._store.bury(obj)
+
+    def _close(self, obj: int, shown: Mapping[int, Mapping[int, bytes]], before_ns: int) -> None:
+        """Make a final head the base, here and on its siblings, if others show that it is established."""
+        own = self._store.history(obj)
+        if own.base.src == own.head.src or not is_due(self._store, obj, own, before_ns):
+            return
+        histories: dict[int, ReplicaHistory] = {self._server: own}
+        for server, listed in shown.items():
+            history = history_in(listed, obj)
+            if history is not None:
+                histories[server] = history
+        if proven(self._quorums, [ObjectHistorySet.of(obj, histories, mask_of(list(histories)))]).of_version(own.head):
+            self._store.set_history(obj, based_on_head(own))
+            prove_elsewhere(self._store, (obj,), own.head)
+
+
+def _page_of(way: _Pass, ahead: list[tuple[int, bool]], more: bool) -> tuple[int, ...]:
+    """The first objects that are worth asking about; the pass goes on behind them."""
+    page: list[int] = []
+    for obj, is_wanted in ahead:
+        if len(page) == PAGE:
+            return tuple(page)
+        way.after = obj
+        if is_wanted:
+            page.append(obj)
+    if not more:
+        way.is_on = way.is_hurried = False
+    return tuple(page)

@@ -1,0 +1,150 @@
+"""Broken burial: what replicas and clients do about dead objects."""
+
+from qunfs.protocol.client import gone, repair
+from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.update_round import UpdateRound
+from qunfs.protocol.model import parsing
+from qunfs.protocol.model.history import ZERO_HISTORY
+from qunfs.protocol.model.messages import RecallReply
+from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.replica import acceptance, closing, execution, learning_rule
+from qunfs.protocol.replica.burial import Burial
+from qunfs.protocol.replica.closing import Witnesses
+from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.store.versions import VersionStore
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+DEAD = "docs/protocol.md, dead objects"
+RULES = "tests/protocol/test_rules_burial.py"
+
+
+@mutant("nothing builds on a final version", DEAD, f"{RULES}::test_nothing_builds_on_a_final_version")
+def final_versions_are_built_on() -> None:
+    """A group leaves a record on a removed object."""
+
+    def blind(real, view, key):
+        return None if key == FINAL_KEY else real(view, key)
+
+    wrap(execution.Overlay.get, blind, inside=execution.run_update)
+
+
+@mutant("what is left out has no effect", DEAD, f"{RULES}::test_leaving_out_a_live_object_changes_nothing")
+def left_out_objects_take_part() -> None:
+    """A method runs on a live object as if it were removed."""
+    returns(execution._names_removed, False)
+
+
+@mutant("the home is never left out", DEAD, f"{RULES}::test_the_home_cannot_be_left_out")
+def homes_may_be_left_out() -> None:
+    """An update has no duplicate cache."""
+    returns(parsing._fit, True)
+
+
+@mutant("only a base is closed", DEAD, f"{RULES}::test_a_removal_that_may_still_lose_closes_nothing")
+def final_heads_are_closed() -> None:
+    """A removal is taken for good as soon as it is accepted."""
+    replace(closing.is_closed, lambda store, obj, before: closing.is_due(store, obj, store.history(obj), before))
+
+
+@mutant(
+    "closing applies the proof rule",
+    DEAD,
+    f"{RULES}::test_a_directory_goes_on_without_the_buried_file_of_its_last_update",
+)
+def closing_proves_nothing_to_siblings() -> None:
+    """The file is buried, and the directory needs it for a repair."""
+    returns(acceptance.prove_elsewhere, None, inside=Burial._close)
+
+
+@mutant("closing waits for bury_after", DEAD, f"{RULES}::test_nothing_is_closed_before_its_time")
+def closed_at_once() -> None:
+    """The answers in a removed object are lost while clients still ask for them."""
+    replace(closing.due_before, lambda _limits, wall_ns: wall_ns)
+
+
+@mutant("a quorum has closed", DEAD, f"{RULES}::test_nothing_is_buried_before_a_quorum_has_closed_it")
+def few_closers_bury() -> None:
+    """b+1 that have closed an object are enough."""
+    wrap(Witnesses.allow_burial, lambda real, it, obj: real(it, obj) or it._quorums.exceeds_malevolent(it.closed(obj)))
+
+
+@mutant("b+1 have buried", DEAD, f"{RULES}::test_a_liar_buries_nothing")
+def one_tombstone_buries() -> None:
+    """A liar has a live object buried."""
+    replace(Witnesses.show_burial, lambda it, obj: obj in it._buried)
+
+
+@mutant("witnesses know the same lives", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
+def closers_of_any_life() -> None:
+    """The word of a server counts although it has lost its disk since."""
+    wrap(
+        Burial.told, lambda real, it, server, number, reply: real(it, server, number, reply._replace(lives=it._lives()))
+    )
+
+
+@mutant("a tombstone stays", DEAD, f"{RULES}::test_an_old_update_does_not_bring_a_buried_file_back")
+def tombstones_are_erased() -> None:
+    """A buried object passes for one that was never made."""
+
+    def unused(real, store, obj):
+        try:
+            return real(store, obj)
+        except closing.ObjectDamaged:
+            return ZERO_HISTORY
+
+    wrap(VersionStore.history, unused)
+
+
+@mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not")
+def only_removed_objects_are_asked_about() -> None:
+    """A server that has missed a removal keeps the file."""
+    returns(VersionStore.histories, ([], False), inside=Burial._next_page)
+
+
+REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
+
+
+@mutant("a learner buries", DEAD, REJOINS)
+def learners_ignore_tombstones() -> None:
+    """It waits for histories that nobody has."""
+    returns(Witnesses.show_burial, False, inside=Learning._take_page)
+
+
+@mutant("a learner closes", DEAD, REJOINS)
+def learners_ignore_closers() -> None:
+    """It waits for a quorum of histories, and the others for it."""
+    returns(learning_rule.found_closed, None)
+
+
+@mutant("b+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")
+def one_witness_is_enough() -> None:
+    """A liar makes a file vanish."""
+    wrap(
+        gone._Inquest.__init__,
+        lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_malevolent=bool), *rest),
+    )
+
+
+@mutant("closers are witnesses", DEAD, f"{RULES}::test_one_tombstone_and_one_silent_server_hold_nobody_up")
+def only_tombstones_are_witnesses() -> None:
+    """Neither a quorum serves the object, nor do b+1 say that it is gone."""
+    wrap(RecallReply.closed_or_buried, lambda real, reply: real(reply._replace(closed=())))
+
+
+@mutant("a repair starts over", DEAD, f"{RULES}::test_a_repair_lets_go_of_a_sibling_that_is_buried_meanwhile")
+def repairs_cling_to_siblings() -> None:
+    """It reads a buried sibling again and again."""
+    returns(Reading.meets_tombstone, False, inside=repair.repair)
+    returns(UpdateRound.meets_tombstone, False, inside=repair.repair)
+
+
+@mutant(
+    "a lost answer is an error",
+    DEAD,
+    f"{RULES}::test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed",
+)
+def buried_homes_never_ran_anything() -> None:
+    """An update that took effect is reported as stale."""
+    returns(gone.require_never_run, None)
