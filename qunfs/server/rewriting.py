@@ -20,10 +20,10 @@ from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 
 FOLDER: Final = "rewrite"
-SLICE_ROWS: Final = 4096
-SLICE_BYTES: Final = 512 << 10
+SLICE_ROWS: Final = 2048
+SLICE_BYTES: Final = 256 << 10
 """A slice ends with either, and takes a few milliseconds besides the wait for the disk."""
-_ROWS_PER_CHANGED: Final = 16
+_ROWS_PER_CHANGED: Final = 8
 """A changed row costs a page, and an appended one a small part of one."""
 _LEFT_FREE: Final = RESERVE_BYTES
 """The disk keeps so much for everybody else."""
@@ -80,6 +80,8 @@ class Rewrite:
         """The key from which on nothing has been copied; None when the end has been reached."""
         self._changed: set[bytes] = set()
         """Keys before that one whose copies are outdated."""
+        self._haste = 1
+        """By how much slices of changed rows are larger: it doubles until they keep up with the checkpoints."""
         self._copied = 0
         with self._giving_up():
             self._require_in_place()
@@ -122,12 +124,14 @@ class Rewrite:
 
     def _note(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         reached = self._next
+        if self._changed:
+            self._haste *= 2
         self._changed.update([key for key, _ in rows if reached is None or key < reached])
 
     def _copy_changed(self, new: _Copy) -> None:
         rows: list[tuple[bytes, bytes | None]] = []
-        size = 0
-        while self._changed and len(rows) * _ROWS_PER_CHANGED < self._slice_rows and size < SLICE_BYTES:
+        size, rows_max = 0, self._haste * self._slice_rows // _ROWS_PER_CHANGED
+        while self._changed and len(rows) < rows_max and size < self._haste * SLICE_BYTES:
             key = self._changed.pop()
             rows.append((key, value := self._old.get(key)))
             size += len(value or b"")

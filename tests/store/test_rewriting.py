@@ -60,7 +60,7 @@ def test_room_goes_back_to_the_disk(tmp_path, durability):
 
 @either_durability
 @pytest.mark.parametrize("seed", range(3))
-def test_changes_between_the_slices_are_in_the_new_file(tmp_path, durability, seed):
+def test_it_ends_with_all_changes_however_many_come_between_the_slices(tmp_path, durability, seed):
     chance = random.Random(seed)
     rows, model = thinned(tmp_path, durability, 400, 2)
     for _ in range(2):
@@ -68,11 +68,11 @@ def test_changes_between_the_slices_are_in_the_new_file(tmp_path, durability, se
         while not rewrite.step():
             slices += 1
             values = (None, b"", chance.randbytes(10), chance.randbytes(9000))
-            changes = {b"%08d" % chance.randrange(420): chance.choice(values) for _ in range(8 if slices < 8 else 0)}
-            if slices < 12:
-                rows.apply(list(changes.items()))
+            changes = {b"%08d" % chance.randrange(420): chance.choice(values) for _ in range(60)}
+            rows.apply(list(changes.items()))
+            assert slices < 30
             model = {key: value for key, value in (model | changes).items() if value is not None}
-        assert slices > 8
+        assert slices > 3
         assert dict(rows.scan(b"")) == model
     rows.close()
     rows = DiskRows(tmp_path, durability)
