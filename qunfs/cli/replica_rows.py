@@ -51,7 +51,7 @@ def _sound(answer: Mapping[str, Any]) -> dict[str, Any]:
     """
     sound: dict[str, Any] = {}
     for name, value in answer.items():
-        is_figure = name == "uptime_s" or any(name in keys for keys in FIGURES.values())
+        is_figure = name in ("uptime_s", *ROOM.values()) or any(name in keys for keys in FIGURES.values())
         if isinstance(value, int | float):
             if math.isfinite(value) and (value >= 0 or not is_figure):
                 sound[name] = value
@@ -106,6 +106,26 @@ FIGURES: Final = {
     "object syncs": ("syncs",),
 }
 """What a replica's counters add up to, since it started."""
+
+
+ROOM: Final = {
+    "live objects": "live_objects",
+    "removed": "dead_objects",
+    "tombstones": "tombstones",
+    "in use": "bytes_used",
+    "on disk": "bytes_on_disk",
+}
+"""What a replica holds: the heading, and the key in its status."""
+
+
+def room_cells(row: Mapping[str, Any]) -> list[str]:
+    """For the columns of ROOM; dashes for what a replica does not say."""
+    from rich.filesize import decimal
+
+    return [
+        "-" if key not in row else decimal(int(row[key])) if key.startswith("bytes") else f"{int(row[key]):,}"
+        for key in ROOM.values()
+    ]
 
 
 def figures(row: Mapping[str, Any]) -> dict[str, str]:

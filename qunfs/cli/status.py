@@ -14,7 +14,7 @@ from qunfs.cli.causes import explanations
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status, console, counted
 from qunfs.cli.replica_rows import FIGURES as FIGURES
-from qunfs.cli.replica_rows import NOT_RUNNING, Row, faults_left, headline, what_is_missing
+from qunfs.cli.replica_rows import NOT_RUNNING, ROOM, Row, faults_left, headline, room_cells, what_is_missing
 from qunfs.cli.replica_rows import figures as figures
 from qunfs.cli.replica_rows import replica_rows as replica_rows
 from qunfs.cli.screen import columns, tell, tell_whole, wrapped
@@ -42,8 +42,8 @@ def status(
     It asks every replica, and says whether operations run or what they wait for.  A replica that does not answer
     within three seconds counts as silent.  It names replicas that cannot reach each other.  If mounts or replicas have
     seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
-    have an honest reason.  With replicated contents it also shows the block servers, quotas, the last scrub and the
-    mounts of other machines.
+    have an honest reason.  It shows what each replica holds, and the room that this takes.  With replicated contents it
+    also shows the block servers, quotas, the last scrub and the mounts of other machines.
 
     \b
     Example:
@@ -106,6 +106,7 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         print(f"the newest cluster.toml is version {version}; bring it to these,\nreplicas then need qunfs reload:")
         for one in behind:
             tell(f"  {one.text}")
+    _tell_of_room(replicas)
     if contents:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
@@ -135,6 +136,19 @@ def _tell_of_replicas(loaded: "Cluster", rows: Sequence[Row]) -> None:
         tell(line)
     for line in complaints(loaded, rows):
         print(*wrapped(line), sep="\n")
+
+
+def _tell_of_room(rows: Sequence[Row]) -> None:
+    told = [row for row in rows if "bytes_on_disk" in row]
+    if not told:
+        return
+    cells = [(row["server"], *room_cells(row)) for row in told]
+    print("", *columns(("replica", *ROOM), cells, texts=1, needed=1 + len(ROOM)), sep="\n")
+    for row in told:
+        if "rewriting" in row:
+            tell(f"replica {row['server']} is rewriting its database: {row['rewriting']}% done")
+        elif "rewrite_failure" in row:
+            tell(f"replica {row['server']} could not give room back: {row['rewrite_failure']}")
 
 
 def _tell_of_mounts(

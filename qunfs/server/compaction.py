@@ -13,7 +13,7 @@ from qunfs.server.store import ReplicaStore
 log = logging.getLogger("qunfs.server")
 
 PAUSE_S: Final = 1.0
-"""Between two rewrites at least, however often they are asked for; as long as the last one took if that is longer."""
+"""Between two rewrites at least, however often they are asked for."""
 WORTH_BYTES: Final = 3 * RESERVE_BYTES
 """Less unused room is not given back unasked: a new file has its reserve too."""
 _SHRUNK: Final = 0.75
@@ -32,7 +32,6 @@ class Compaction:
         self._is_wanted = False
         self._next_at = 0.0
         """When the next slice, or the next rewrite, may begin."""
-        self._began = 0.0
         self._bytes_before = 0
         self._used_most = math.inf
         """Since the last rewrite; what was before the start is not known."""
@@ -72,7 +71,7 @@ class Compaction:
         try:
             if self._rewrite is None:
                 self._store.checkpoint()
-                self._began, self._bytes_before = began, self._store.disk.table.allocated_bytes()
+                self._bytes_before = self._store.disk.table.allocated_bytes()
                 self._rewrite = Rewrite(self._store.disk)
             elif self._rewrite.step():
                 self._finish()
@@ -101,8 +100,7 @@ class Compaction:
         if self._rewrite is not None:
             self._rewrite.close()
         self._rewrite, self._is_wanted, self._worth_since = None, False, math.inf
-        now = self._clock()
-        self._next_at = now + max(PAUSE_S, now - self._began)
+        self._next_at = self._clock() + PAUSE_S
 
     def _finish(self) -> None:
         table = self._store.disk.table

@@ -34,6 +34,7 @@ COMMANDS = [
         "trace",
         "rebuild",
         "fsck",
+        "compact",
         "dump",
         "load",
         "handover",

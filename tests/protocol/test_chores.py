@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.messages import HEADER, Chore, StatusQuery, StatusReply, Type
+from qunfs.protocol.model.messages import HEADER, Chore, StatusQuery, Type
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Squash
@@ -18,8 +18,16 @@ def chores_taken(chore, origin=CLIENT, **rights):
     replica._rights = {1: replace(RIGHTS, **rights)}
     replica.on_chore = taken.append
     (send,) = replica.step(origin, StatusQuery(chore).pack(7), 0.0, WALL_ORIGIN_NS)
-    assert isinstance(parse_reply_untrusted(send.payload)[1], StatusReply)
+    assert parse_reply_untrusted(send.payload)[1].values.get("chore") == (chore if taken else None)
     return taken
+
+
+def test_chores_are_heeded_twice_a_second() -> None:
+    replica, taken = Scripted(liar=False).replicas[0], []
+    replica.on_chore = taken.append
+    for number in range(101):
+        replica.step(CLIENT, StatusQuery(Chore.BURY).pack(number), number / 100, WALL_ORIGIN_NS)
+    assert len(taken) in (3, 4)
 
 
 @pytest.mark.parametrize("chore", list(Chore))

@@ -98,5 +98,8 @@ class Limits:
     bury_after_s: float = 3600.0
     """A removed object shrinks to a tombstone after so long.  Until then it can answer an update that is repeated."""
 
+    chores_per_second: float = 2.0
+    """How often a replica can be asked to begin each chore.  ``qunfs compact`` asks three times at most."""
+
 
 DEFAULT_LIMITS = Limits()

@@ -172,6 +172,7 @@ class Replica:
         self._common_clock = CommonClock(server, quorums)
         self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.patience)
         self._roll_rate = RepairRate(limits.rolls_per_second)
+        self._chore_rate = RepairRate(limits.chores_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
         self._rationing = DiskRationing(quorums)
         self._litter = LitterLimit(quorums, registry, store)
@@ -281,9 +282,8 @@ class Replica:
                 reply = self._roll(origin, message, now).pack(number)
             else:
                 assert isinstance(message, StatusQuery)
-                if message.chore and self.on_chore is not None and may_hurry(self._rights_of(origin)):
-                    self.on_chore(message.chore)
-                values = {**self.status(), **self._unsettled_for(origin), "wall_ns": wall_ns}
+                taken = self._take_chore(origin, message.chore, now)
+                values = {**self.status(), **taken, **self._unsettled_for(origin), "wall_ns": wall_ns}
                 reply = StatusReply(values).pack(number)
             sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
         if self._sync.outgoing or self._lives.outgoing or self._beginning is not None:
@@ -373,6 +373,15 @@ class Replica:
         told["burial_passes"] = self._burial.passes
         unnoted = {"unnoted": True} if self.is_unnoted else {}
         return {**self._describe(), **self.counters, **syncs, **beginning, **told, **unnoted}
+
+    def _take_chore(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
+        """What the reply says of it; nothing unless it is heeded."""
+        if not chore or self.on_chore is None or not may_hurry(self._rights_of(origin)):
+            return {}
+        if not self._chore_rate.allows(0, int(chore), now):  # all clients together
+            return {}
+        self.on_chore(chore)
+        return {"chore": int(chore)}
 
     def _unsettled_for(self, origin: Origin) -> dict[str, Any]:
         """What this replica cannot learn before somebody uses it, for those who may list objects."""

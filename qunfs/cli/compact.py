@@ -1,0 +1,121 @@
+"""``qunfs compact``: have the replicas give room back now."""
+
+import json
+import shlex
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from qunfs.cli.options import ClientName, ClusterDirectory, finite
+from qunfs.cli.output import Status, counted
+from qunfs.cli.replica_rows import ROOM, Row, replica_rows, room_cells
+from qunfs.cli.screen import columns, named, tell
+from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+    from qunfs.driver.client import QuClient
+
+EXIT_LEFT: Final = 4
+
+
+def compact(
+    directory: ClusterDirectory,
+    client: ClientName = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")] = False,
+    wait: Annotated[
+        float,
+        typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long to wait for a quorum, or a laggard."),
+    ] = 30.0,
+) -> None:
+    """Have the replicas give unused room back now.
+
+    They do what they would do by themselves in time: shrink what was removed at least bury_after ago to tombstones,
+    drop old versions, and, one after the other, rewrite their databases.  They serve meanwhile, wherever they run.
+    Each needs room for a second copy of what it has in use.  It says what was freed, and what must still wait.
+
+    \b
+    Example:
+      qunfs compact c
+
+    Exit codes: 0 done, 4 done but for some replicas, 1 failed (one line says why), 2 wrong usage, 130 interrupted
+    (a replica finishes the step that it has begun).
+    """
+    from qunfs import cluster
+
+    loaded, progress = cluster.load(directory), Status()
+    name, show = superuser_of(loaded, client, changes=True).name, rarely(progress)
+    try:
+        outcome = run_as(loaded, name, wait, show, lambda core, _: _work(core, wait, show))
+        if outcome is None:
+            raise KeyboardInterrupt
+    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
+        progress.clear()
+        raise typer.Exit(not_done(error, 1)) from error
+    progress.clear()
+    if as_json:
+        print(json.dumps(outcome, indent=2))
+    else:
+        _tell(loaded, outcome)
+    if any(row["left"] for row in outcome["replicas"]):
+        raise typer.Exit(EXIT_LEFT)
+
+
+async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
+    """The outcome, as --json has it."""
+    from qunfs.cli.chores import Chores
+
+    loaded, chores = core.cluster, Chores(core, wait_s, show)
+    await chores.look()
+    before = replica_rows(loaded, chores.told)
+    ended = 0
+    await chores.rest()
+    await chores.rewrite()
+    await chores.look()
+    rows = [_row(*both, chores.left) for both in zip(before, replica_rows(loaded, chores.told), strict=True)]
+    return {
+        "replicas": rows,
+        "bytes_freed": sum(row["bytes_freed"] for row in rows),
+        "objects_waiting": max(row.get("dead_objects", 0) for row in rows),
+        "objects_of_earlier_releases": ended,
+        "bury_after_s": loaded.times.bury_after_s,
+    }
+
+
+def _row(before: Row, after: Row, left: dict[int, str]) -> Row:
+    def fewer(key: str, first: Row, second: Row) -> int:
+        return max(0, int(first[key] - second[key])) if key in first and key in second else 0
+
+    return {
+        "server": after["server"],
+        **{key: int(after[key]) for key in ROOM.values() if key in after},
+        "objects_buried": fewer("tombstones", after, before),
+        "bytes_freed": fewer("bytes_on_disk", before, after),
+        "left": left.get(after["server"]),
+    }
+
+
+def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
+    from rich.filesize import decimal
+
+    rows = outcome["replicas"]
+    cells = [(row["server"], *room_cells(row), decimal(row["bytes_freed"])) for row in rows]
+    print(*columns(("replica", *ROOM, "freed"), cells, texts=1, needed=2 + len(ROOM)), sep="\n")
+    tell(f"freed {decimal(outcome['bytes_freed'])} in all")
+    left = [row for row in rows if row["left"]]
+    for row in left:
+        tell(f"replica {row['server']} {row['left']}")
+    if outcome["objects_waiting"]:
+        _tell_of_waiting(loaded, outcome, [row["server"] for row in left])
+    if loaded.replicates_contents:
+        tell(f"blocks are not counted here; for their room: qunfs contents gc {shlex.quote(str(loaded.directory))}")
+
+
+def _tell_of_waiting(loaded: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:
+    waiting, after = counted(outcome["objects_waiting"], "removed object"), loaded.times.text_of("bury_after")
+    tell(f"still to be buried: up to {waiting} at a replica; each waits for {after} after its removal (bury_after)")
+    if outcome["objects_of_earlier_releases"]:
+        tell("for those that an earlier release has removed, that time has begun now")
+    if left:
+        tell(f"some may also wait for {named('replica', left)}: a quorum must agree that they are dead")

@@ -1,0 +1,111 @@
+"""``qunfs compact`` on replicas that run, and what ``status`` shows of their room."""
+
+import json
+import os
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from qunfs import processes
+from qunfs.cli.asking import ask
+from qunfs.cluster import Cluster, Times, changing
+from tests.store.disks import disk
+from tests.support.clusters import ASYNC, running, status
+from tests.support.programs import done, qunfs, said
+from tests.watching.tools import fits
+
+FILES, KEPT = 300, 20
+BALLAST = 60_000
+"""Bytes of each file's extended attribute."""
+
+
+def fill_and_thin(place: Path) -> None:
+    for number in range(FILES):
+        (place / str(number)).write_text(str(number))
+        os.setxattr(place / str(number), "user.ballast", os.urandom(BALLAST))
+    for number in range(KEPT, FILES):
+        (place / str(number)).unlink()
+
+
+def is_whole(place: Path) -> bool:
+    files = [place / str(number) for number in range(KEPT)]
+    return all(one.read_text() == one.name and len(os.getxattr(one, "user.ballast")) == BALLAST for one in files)
+
+
+def on_disk(made: Cluster, server: int) -> int:
+    return sum(path.stat().st_blocks * 512 for path in made.data_directory(server).iterdir())
+
+
+@pytest.fixture
+def mountpoint(tmp_path: Path) -> Iterator[Path]:
+    (tmp_path / "m").mkdir()
+    yield tmp_path / "m"
+    qunfs("umount", tmp_path / "m", "-z")
+
+
+@pytest.mark.parametrize("b", [0])
+def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
+    with running(tmp_path / "c", b=b, times=Times(bury_after_s=1)) as made:
+        done("mount", made.directory, mountpoint)
+        fill_and_thin(mountpoint)
+        before, pids = [on_disk(made, s) for s in range(made.n)], [one["pid"] for one in ask(made, None)]
+        is_over, written = threading.Event(), []
+
+        def work() -> None:
+            while not is_over.wait(0.02):
+                (mountpoint / f"new {len(written)}").write_text("new")
+                written.append(f"new {len(written)}")
+
+        worker = threading.Thread(target=work)
+        worker.start()
+        try:
+            outcome = json.loads(done("compact", made.directory, "--json"))
+            assert worker.is_alive()
+        finally:
+            is_over.set()
+            worker.join()
+        assert [one["pid"] for one in ask(made, None)] == pids
+        for server, row in enumerate(outcome["replicas"]):
+            assert row["left"] is None
+            assert row["bytes_freed"] > FILES * BALLAST / 3
+            assert on_disk(made, server) < before[server] - FILES * BALLAST / 3
+        assert outcome["bytes_freed"] == sum(row["bytes_freed"] for row in outcome["replicas"])
+
+        done("umount", mountpoint)
+        processes.stop(made, range(made.n))
+        processes.start_and_wait(made, range(made.n), ASYNC)
+        done("fsck", made.directory)
+        done("mount", made.directory, mountpoint)
+        assert is_whole(mountpoint)
+        assert written
+        assert set(written) < {path.name for path in mountpoint.iterdir()}
+        done("umount", mountpoint)
+
+
+def test_a_replica_that_is_down_is_named_and_the_others_do_it(tmp_path):
+    with running(tmp_path / "c", b=1) as made:
+        processes.stop(made, [3])
+        text = said("compact", made.directory, code=4)
+        assert "replica 3 does not answer (refused)" in text
+        assert [one and one["rewrites"] for one in ask(made, None)] == [1, 1, 1, None, 1, 1]
+        shown = done("status", made.directory)
+        assert "replica  live objects  removed  tombstones" in shown
+        assert fits(shown)
+        processes.stop(made, [4])
+        assert "4 of 6 servers answer" in said("compact", made.directory, "--wait", 1, code=1)
+
+
+def test_without_room_for_a_copy_it_says_so_and_the_replica_serves_on(tmp_path):
+    with disk(tmp_path / "disk", "size=24m") as small, running(small / "c", b=0) as made:
+        assert "no room for a second copy" in said("compact", made.directory, code=4)
+        assert "could not give room back" in done("status", made.directory)
+        assert status(made)["quorum"]
+        done("fsck", made.directory)
+
+
+def test_only_who_may_write_as_root_may_ask(tmp_path):
+    with running(tmp_path / "c", b=0) as made:
+        changing.add_client(made.directory, "reader", rights="ro")
+        assert "may only read" in said("compact", made.directory, "--client", "reader", code=1)
