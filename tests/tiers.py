@@ -147,6 +147,7 @@ TIERS: Final = {
     "registers/test_simulation.py::test_the_theorems_hold": FULL,
     "released/test_clusters.py": FULL,
     "released/test_clusters.py::test_the_dump_loads_whole": LONG,
+    "released/test_replicas.py::test_killed_while_it_opens_and_shrinks_it_opens_again": FULL,
     "simulation/test_commands.py": LONG,
     "simulation/test_delegations.py::test_delegations_keep_their_promises": FULL,
     "simulation/test_delegations.py::test_the_oracles_notice": LONG,

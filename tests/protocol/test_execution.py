@@ -177,3 +177,17 @@ def test_a_repeated_request_gets_the_stored_answer() -> None:
     assert again is not None
     assert (again.status, again.answer) == (Status.ACCEPTED, first.answer)
     assert len(world.oracles.entries(A)) == 4
+
+
+def test_the_answer_of_an_update_on_several_objects_is_kept_with_its_home_alone() -> None:
+    world, objects = Scripted((A, B)), (A, B)
+    request = world.request(Kind.METHOD, objects)
+    request = altered(request, operation=altered(request.operation, home=B))
+    first = world.reply_to(request, 0)
+    lt = world.history(0, A).head.lt
+    assert [world.stores[0].answer(obj, lt) for obj in objects] == [b"", first.answer]
+    world.stores[0].rest(objects)
+    world.start_on(0, world.stores[0])  # a replica that has no answers in memory
+    again = world.reply_to(request, 0)
+    assert (again.status, again.answer) == (Status.ACCEPTED, first.answer)
+    assert first.answer

@@ -17,6 +17,8 @@ from qunfs.server.store import open_store
 from tests.protocol import scripted
 from tests.protocol.scripted import Scripted
 from tests.store.test_disk_rows import killed_at
+from tests.store.test_forgetting import change
+from tests.support.records import timestamp
 
 BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, NEW = range(60, 68)
 OBJECTS = (BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED)
@@ -63,7 +65,7 @@ def read(replica: Path) -> Read:
     }
 
 
-def check(store: VersionStore, before: Read) -> None:
+def check(store: VersionStore, before: Read, at_rest: bool = False) -> None:
     """Base, newest version and newest barrier are there, and the versions have the content that they had."""
     for obj, records in before.items():
         history = store.history(obj)
@@ -76,7 +78,10 @@ def check(store: VersionStore, before: Read) -> None:
             state, answer = by_time[record.lt]
             assert list(store.open(obj, record.src).scan()) == state
             if record.starts_segment:
-                assert store.answer(obj, record.src) == (answer if record.objects else None)
+                is_dropped = at_rest and answer and not any(value.endswith(answer) for _, value in state)
+                assert store.answer(obj, record.src) == (answer if record.objects else None) or (
+                    is_dropped and store.answer(obj, record.src) == b""
+                )
 
 
 def test_the_fixture_has_what_there_can_be(released: Path) -> None:
@@ -133,23 +138,54 @@ def newest_established(replicas: Path, obj: int) -> list[bytes]:
     return [value for key, value in version[0] if key.startswith(b"e")]
 
 
+@pytest.mark.parametrize("server", [0, 4])
+def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path, server: int) -> None:
+    store = open_store(replicas / str(server) / "data", {}, "async")
+    awake = [obj for obj, _ in store.awake(0, 99)[0]]
+    assert store.census()["live_objects"] == len(awake) == len(OBJECTS)
+    store.rest(awake)
+    store.close()
+    rows = DiskRows(replicas / str(server) / "data", "async")
+    assert [key[:1] for key, _ in rows.scan(b"o")] == [b"q"] * len(OBJECTS)
+    check(VersionStore(rows, {}), read(replicas / str(server)), at_rest=True)
+    rows.close()
+
+
+def test_an_older_log_may_build_on_more_bytes_of_old_versions_than_are_kept_now() -> None:
+    rows = MemoryRows()
+    store = VersionStore(rows, {})
+    store._bytes_per_kept = 1 << 30
+    first, *_ = [change(store, NEW, {b"k": bytes([number]) * 60_000}) for number in range(20)]
+    store.add_version(NEW, timestamp(99), first, {}, b"")
+    store.commit()
+    rows.put(b"m", b"qunfs 4 " + (rows.get(b"m") or b"")[8:])
+    rows.delete(b"c")
+    store = VersionStore(rows, {})
+    assert store.open(NEW, timestamp(99)).get(b"k") == bytes(60_000)
+    change(store, NEW, {})
+    assert not store.has_version(NEW, first)
+
+
 def open_and_close(directory: Path, durability: str, report: Callable[[int], None]) -> None:
     rows = DiskRows(directory, durability)
-    VersionStore(rows, {})
+    store = VersionStore(rows, {})
+    store.rest(OBJECTS[:3])
+    store.rest(OBJECTS[3:])
     report(1)
     rows.close()
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize("kind", ["closed", "killed"])
-def test_killed_while_it_opens_it_opens_again(released: Path, tmp_path: Path, kind: str) -> None:
+def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_path: Path) -> None:
     point, was_killed = 0, True
     while was_killed:
         point += 1
-        replica = copied(released / kind / "4", tmp_path / str(point))
+        replica = copied(replicas / "4", tmp_path / str(point))
         was_killed, _ = killed_at(point, replica / "data", "sync", open_and_close)
         rows = DiskRows(replica / "data", "sync")
-        check(VersionStore(rows, {}), read(replica))
+        store = VersionStore(rows, {})
+        check(store, read(replica), at_rest=store.census()["resting_objects"] > 0)
+        assert store.census()["live_objects"] == len(OBJECTS)
         rows.close()
     assert point > 3
 
@@ -181,4 +217,4 @@ def test_the_released_program_refuses_what_is_new() -> None:
     assert VersionStore(rows, {}).history(NEW) == ZERO_HISTORY
     mark = rows.get(b"m")
     assert mark is not None
-    assert not mark.startswith(b"qunfs 3 ")
+    assert not mark.startswith((b"qunfs 3 ", b"qunfs 4 "))

@@ -84,6 +84,7 @@ def test_who_uses_an_object_that_is_about_to_rest_finds_all_its_versions(medium)
     store.add_version(A, timestamp(9), first, {b"late": b"1"}, b"")
     store.commit()
     kept = store.kept(A)
+    assert counted(store) == (1, 0, 0, 0)
     store = VersionStore(medium.crash(), {})
     assert (store.kept(A), counted(store), len(kept)) == (kept, (1, 0, 0, 0), 7)
 
@@ -257,3 +258,14 @@ def test_a_spoilt_row_of_a_resting_object_is_damage() -> None:
     with pytest.raises(ObjectDamaged):
         store.history(A)
     assert store.damaged == {A}
+
+
+def test_an_answer_that_ends_a_new_value_is_not_stored_again() -> None:
+    rows, answer = MemoryRows(), os.urandom(5000)
+    store = VersionStore(rows, {})
+    lt = change(store, A, {b"a": b"1", b"any key": b"any front" + answer, b"z": b"2"}, answer)
+    store.checkpoint()
+    assert [value.count(answer) for _, value in rows.scan(b"v", b"w")] == [1]
+    for _ in range(3):
+        change(store, A, {b"any key": os.urandom(5009)})
+        assert store.answer(A, lt) == answer

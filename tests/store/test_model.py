@@ -29,6 +29,8 @@ from qunfs.protocol.model.history import (
     method,
 )
 from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.store import forgetting
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
 
@@ -37,7 +39,7 @@ OBJECTS = (1, 7, 2**64 - 1)
 GENESIS = {1: {b"a": b"genesis", b"c": b"genesis"}}
 STATE = dict[bytes, bytes]
 
-keys = st.sampled_from([b"\x00", b"a", b"a\x00", b"b", b"c", b"\xff", b"\xff" * 480])
+keys = st.sampled_from([b"\x00", FINAL_KEY, b"a", b"a\x00", b"b", b"c", b"\xff", b"\xff" * 480])
 values = st.one_of(st.sampled_from([b"", b"1", b"genesis"]), st.builds(bytes, st.just(20_000)))
 differences = st.dictionaries(keys, st.none() | values, max_size=4)
 objects = st.sampled_from([*OBJECTS, *OBJECTS[:1] * 4])
@@ -75,6 +77,8 @@ def net(base: STATE, target: STATE) -> list[tuple[bytes, bytes | None]]:
 class StoreMachine(RuleBasedStateMachine):
     medium_of = None
     kind = "memory"
+    weighs = False
+    """Whether the bound on the bytes of old versions is within reach."""
 
     @initialize()
     def start(self) -> None:
@@ -144,11 +148,26 @@ class StoreMachine(RuleBasedStateMachine):
             view.delete(key) if value is None else view.put(key, value)
         assert sorted(view.changes().items()) == net(model.state(head.lt), dict(view.scan()))
         model.states[lt] = dict(view.scan())
-        model.answers[lt] = b"update"
-        self.store.add_version(obj, lt, head.lt, view, b"update")
+        model.answers[lt] = bytes(10 + lt.time)  # which a large value ends with
+        self.store.add_version(obj, lt, head.lt, view, model.answers[lt])
         model.held.add(lt)
         model.collect({lt, head.lt})
         self.accept(obj, [head, self.record(obj, lt)])
+
+    @rule(obj=objects, is_sure=st.booleans())
+    def rest(self, obj: int, is_sure: bool) -> None:
+        """Unless it is sure to, the object is used again before it comes to rest."""
+        model = self.models[obj]
+        if not is_sure:
+            self.store.rest_soon(obj)
+            return
+        self.store.rest([obj])
+        model.held = model.recorded()
+        for lt in model.held - {ZERO_TIMESTAMP}:
+            if self.store.answer(obj, lt) == b"":
+                assert not any(value.endswith(model.answers[lt] or b"none") for value in model.state(lt).values())
+                model.answers[lt] = b""
+        self.committed = deepcopy(self.models)
 
     @rule(obj=objects)
     def ask_for_what_is_gone(self, obj: int) -> None:
@@ -180,6 +199,9 @@ class StoreMachine(RuleBasedStateMachine):
         if ZERO_TIMESTAMP not in model.recorded():
             model.held.discard(ZERO_TIMESTAMP)
         model.collect(set())
+        if self.weighs:  # some of the oldest may go; that the same do after a crash is what counts
+            old = sorted(lt for lt in model.held if lt < history.base.lt)
+            model.held -= set(old[: len(model.held - set(self.store.kept(obj)))])
 
     def record(self, obj: int, lt: LogicalTimestamp) -> Candidate:
         return ZERO if lt == ZERO_TIMESTAMP else method(lt, (obj,), (ZERO_TIMESTAMP,))
@@ -190,6 +212,12 @@ class StoreMachine(RuleBasedStateMachine):
     @invariant()
     @precondition(lambda self: hasattr(self, "store"))
     def everything_agrees(self) -> None:
+        heads = {obj: model.state(model.history.head.lt) for obj, model in self.models.items()}
+        ended = [(obj, int.from_bytes(head[FINAL_KEY][:8], "big")) for obj, head in heads.items() if FINAL_KEY in head]
+        assert self.store.ended(0, 9) == (ended, False)
+        census = self.store.census()
+        assert census["dead_objects"] == len(ended)
+        assert census["live_objects"] + len(ended) == len(self.store.roll(0, 9)[0])
         for obj, model in self.models.items():
             assert self.store.history(obj) == model.history
             assert self.store.kept(obj) == model.kept()
@@ -210,23 +238,33 @@ class StoreMachine(RuleBasedStateMachine):
         self.store.checkpoint()
         self.committed = deepcopy(self.models)
         rows = self.medium.rows
+        resting = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"q", b"r")}
+        plain = {obj: model for obj, model in self.models.items() if obj not in resting}
+        trimmed = [key for key, header in rows.scan(b"o", b"p") if header.startswith(b"\xff")]
+        assert self.store.census()["resting_objects"] == len(resting) + len(trimmed)
         versions = {key[1:] for key, _ in rows.scan(b"v", b"w")}
         assert versions == {
-            obj.to_bytes(8, "big") + lt.pack()
-            for obj, model in self.models.items()
-            for lt in model.held - {ZERO_TIMESTAMP}
+            obj.to_bytes(8, "big") + lt.pack() for obj, model in plain.items() for lt in model.held - {ZERO_TIMESTAMP}
         }
         assert {key[1:]: value for key, value in rows.scan(b"r", b"s")} == {
             obj.to_bytes(8, "big") + key: value
-            for obj, model in self.models.items()
+            for obj, model in plain.items()
             for key, value in model.state(model.history.head.lt).items()
         }
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize(("kind", "walks"), [("memory", 50), ("sync", 5), ("async", 10), ("small", 15)])
-def test_the_store_agrees_with_plain_copies(kind, walks, medium_of):
-    machine = type("Machine", (StoreMachine,), {"kind": kind, "medium_of": staticmethod(medium_of)})
+@pytest.mark.parametrize(
+    ("kind", "walks"), [("memory", 50), ("sync", 5), ("async", 10), ("small", 15), ("weighed", 15)]
+)
+def test_the_store_agrees_with_plain_copies(kind, walks, medium_of, monkeypatch):
+    weighs = kind == "weighed"
+    monkeypatch.setattr(forgetting, "BYTES_PER_KEPT", 8_000 if weighs else 1 << 30)
+    machine = type(
+        "Machine",
+        (StoreMachine,),
+        {"kind": "memory" if weighs else kind, "weighs": weighs, "medium_of": staticmethod(medium_of)},
+    )
     run_state_machine_as_test(
         machine, settings=settings(max_examples=walks, stateful_step_count=40, deadline=None, print_blob=True)
     )

@@ -64,16 +64,18 @@ def accept(
     follows: Sequence[Candidate],
     redo: Sequence[Redo],
     answer: bytes,
+    home: int = 0,
 ) -> list[ReplicaHistory]:
     """Accept a record on all its objects with every side effect; the caller has checked that it may.
 
     ``own`` are the histories of its objects, ``follows`` the records at its ``cur``, which a barrier has no use for.
     ``redo`` is what each new version changes against the one it builds on; it is empty for a barrier or a renewal,
-    which make none, and for an adoption, whose versions are in the store.  Gives the new histories.
+    which make none, and for an adoption, whose versions are in the store.  The answer is kept with the version of
+    the object at place ``home`` alone.  Gives the new histories.
     """
     objects, kind = record.objects, record.kind
     for place, changes in enumerate(redo):
-        store.add_version(objects[place], record.lt, record.lt_co[place], changes, answer)
+        store.add_version(objects[place], record.lt, record.lt_co[place], changes, answer if place == home else b"")
     changed: list[ReplicaHistory] = []
     for place, history in enumerate(own):
         if kind is _METHOD:

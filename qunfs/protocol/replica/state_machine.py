@@ -479,7 +479,7 @@ class Replica:
         if answer is None and is_in_all(candidate, own):
             answer = b""
             if candidate.kind is not Kind.BARRIER:
-                answer = self.store.answer(candidate.objects[0], candidate.lt) or b""
+                answer = max([self.store.answer(obj, candidate.lt) or b"" for obj in candidate.objects])  # the home's
         if answer is None:
             return None
         self.counters["repeated"] += 1
@@ -530,7 +530,7 @@ class Replica:
         if not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         redo: list[Redo] = [*views.values()]
-        return self._accept(made, own, redo, run.answer)
+        return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
 
     def _repair(
         self,
@@ -555,10 +555,16 @@ class Replica:
         return self._accept(made, own, redo, b"")
 
     def _accept(
-        self, made: Setup, own: list[ReplicaHistory], redo: list[Redo], answer: bytes, adopted: bool = False
+        self,
+        made: Setup,
+        own: list[ReplicaHistory],
+        redo: list[Redo],
+        answer: bytes,
+        adopted: bool = False,
+        home: int = 0,
     ) -> UpdateReply:
         candidate = made.candidate
-        histories = accept(self.store, own, candidate, made.follows, redo, answer)
+        histories = accept(self.store, own, candidate, made.follows, redo, answer, home)
         self.counters["adopted" if adopted else _COUNTED[candidate.kind]] += 1
         if len(answer) <= _KEPT_ANSWER_BYTES_MAX:
             self._answers.put(candidate.wire, answer)

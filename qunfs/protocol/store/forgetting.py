@@ -49,7 +49,6 @@ from qunfs.protocol.store.version_tree import (
     compose,
     flattened,
     inverse,
-    pack_record,
 )
 
 NO_CHANGES: Final[FlatChanges] = []
@@ -165,21 +164,20 @@ class Forgetting(Holdings):
                 self._leave(known, ground)
         state, size = self._beginning_of(known, max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes))
         is_large = size > max(PLAIN_BYTES_MAX, self._limits.sync_chunk_bytes)
-        self._trim(known, _OLD_BYTES_AT_REST if is_large else 0)
         row = None
         if size <= PLAIN_BYTES_MAX and not (known.apart or known.moved or known.obj in self._genesis_objects):
             row = self._in_one_row(known, state)
         rows: list[Row] = []
         if row is None:
+            self._trim(known, _OLD_BYTES_AT_REST if is_large else 0)
             root = known.tree.root
             if root.size:
                 known.record(root, root.wire, self._answer_of(known, root), NO_CHANGES)
             known.take_rows(rows, rows, rows, AT_REST)
         else:
-            records = [*(known.gone or ()), *[v.wire for v in known.tree.versions.values() if v.stored]]
             rows += [(key_of(PACKED, known.obj), row), (known.header_key, None)]
             rows += [(known.prefix + key, None) for key in state]
-            rows += [(known.record_prefix + wire, None) for wire in records]
+            rows += [(known.record_prefix + v.wire, None) for v in known.tree.versions.values() if v.stored]
         self._evict(known.obj)
         self._waiting = waiting + len(rows)
         return rows
@@ -205,21 +203,12 @@ class Forgetting(Holdings):
             self._collect_old(known, size)
 
     def _in_one_row(self, known: HeldObject, state: dict[bytes, bytes]) -> bytes | None:
-        """An answer is kept where a state has it too, which costs next to nothing."""
-        tree = known.tree
-        values = list(state.values())
-        records: dict[bytes, bytes] = {}
-        for lt in reversed(tree.held):
-            version = tree.versions[lt]
-            if lt == ZERO_TIMESTAMP and version.parent is None:
-                continue
-            changes = NO_CHANGES if version.parent is None else flattened(self._changes_of(known, version))
-            values += [value for value in changes if value]
-            answer = self._answer_of(known, version)
-            is_remembered = any(value.endswith(answer) for value in values)
-            parent = version.parent or version
-            records[version.wire] = pack_record(parent.wire, answer if is_remembered else b"", changes)
-        return pack_resting(Resting(tree.root.wire + known.history.wire, state, records))
+        head, base = known.head, self._find(known, known.history.base.src)
+        back: dict[bytes, bytes | None] = {}
+        if base.lt != ZERO_TIMESTAMP:
+            back = {key: after for key, (_, after) in self._changes(known, head, base).items()}
+        answers = [b"" if version.lt == ZERO_TIMESTAMP else self._answer_of(known, version) for version in (head, base)]
+        return pack_resting(Resting(known.history.wire, state, back, answers))
 
     # ---- burial
 

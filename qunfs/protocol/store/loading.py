@@ -18,7 +18,7 @@ from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import AREA_BYTES, Ground, grounds_key, unpack_grounds
 from qunfs.protocol.store.layout import AT_REST, BURIED, HEADER, ID_END, PACKED, RECORDS, STATE, bare, key_of
 from qunfs.protocol.store.resting import unpack_resting
-from qunfs.protocol.store.version_tree import VersionTree, record_parent
+from qunfs.protocol.store.version_tree import VersionTree, flattened, record_parent
 
 _BYTES_PER_VERSION: Final = 1024
 """About what the place of a version takes in memory."""
@@ -54,7 +54,7 @@ def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> Hel
     apart = [] if grounds is None else unpack_grounds(grounds)
     for _, root, _ in apart:
         tree.add_root(root)
-    _grow(tree, rows.scan(records, end_of(records)), True)
+    _read_versions(tree, rows.scan(records, end_of(records)))
     known = HeldObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj), tree, stored=True)
     known.lies = TRIMMED if stamped.startswith(AT_REST) else AWAKE
     if grounds is not None:
@@ -63,28 +63,36 @@ def _from_plain_rows(rows: Rows, obj: int, prefix: bytes, stamped: bytes) -> Hel
     return known
 
 
-def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
-    """It is held like one that was never written: its next change writes all of its rows."""
-    header, state, records = unpack_resting(row)
-    tree = VersionTree(unpack_timestamp(header))
-    _grow(tree, records.items(), False)
-    known = HeldObject(obj, prefix, parse_history_untrusted(header[LT_BYTES:], obj), tree, stored=False)
-    known.rows.update(state)
-    known.lies = IN_ONE_ROW
-    known.ballast = 1 + len(state) // 8 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
-    return known
-
-
-def _grow(tree: VersionTree, records: Iterable[tuple[bytes, bytes]], stored: bool) -> None:
-    """Give a tree that has its roots the versions of some records, which are rows or else stay in memory."""
+def _read_versions(tree: VersionTree, records: Iterable[tuple[bytes, bytes]]) -> None:
+    """Give a tree that has its roots the versions of some rows."""
     parents: list[tuple[LogicalTimestamp, LogicalTimestamp]] = []
     for key, record in records:
-        lt = unpack_timestamp(key, ID_END if stored else 0)
+        lt = unpack_timestamp(key, ID_END)
         version = tree.versions.get(lt)
         if version is None:
             version = tree.add_root(lt)
             parents.append((lt, record_parent(record)))
         tree.weigh(version, record)
-        version.stored, version.record = stored, None if stored else record
+        version.stored = True
     for lt, parent in parents:
         tree.move(tree.versions[lt], tree.versions[parent])
+
+
+def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
+    """It is held like one that was never written: its next change writes all of its rows."""
+    wire, state, back, answers = unpack_resting(row)
+    history = parse_history_untrusted(wire, obj)
+    tree = VersionTree(history.base.src)
+    base = tree.root
+    head = base if history.head.src == base.lt else tree.add(history.head.src, base)
+    known = HeldObject(obj, prefix, history, tree, stored=False)
+    if base.lt == ZERO_TIMESTAMP:
+        back = dict.fromkeys(state)
+    else:
+        known.record(base, base.wire, answers[1], [])
+    if head is not base:
+        known.record(head, base.wire, answers[0], flattened({key: (old, state.get(key)) for key, old in back.items()}))
+    known.rows.update(state)
+    known.lies = IN_ONE_ROW
+    known.ballast = 1 + len(state) // 8 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
+    return known

@@ -78,7 +78,7 @@ def _next(rows: Rows, kind: bytes, left_out: Container[int], after: int, most: i
 
 def _history_in(row: bytes) -> bytes:
     try:
-        return unpack_resting(row).header[LT_BYTES:]
+        return unpack_resting(row).history
     except MalformedMessage:
         return b""
 
@@ -90,8 +90,8 @@ def _plain(rows: Rows, obj: int, header: bytes) -> Listed:
 
 
 def _resting(obj: int, row: bytes) -> Listed:
-    header, state, _ = unpack_resting(row)
-    return Listed(obj, parse_history_untrusted(header[LT_BYTES:], obj).head.src, max(state, default=b"") >= _VISIBLE)
+    history, state, _, _ = unpack_resting(row)
+    return Listed(obj, parse_history_untrusted(history, obj).head.src, max(state, default=b"") >= _VISIBLE)
 
 
 def _is_present(rows: Rows, prefix: bytes, under: Mapping[bytes, bytes | None]) -> bool:

@@ -3,6 +3,8 @@
 A version's record holds its parent, its answer and its *changes*: for every key in which the two states differ, the
 value in the parent and the value in the version.  They can be walked both ways, so that any version is reached from
 any other along the tree.  The root's changes mean nothing: its parent is not held.
+
+An answer that ends one of the new values, as in the duplicate cache, is not stored again: the record names that value.
 """
 
 from bisect import bisect_left, insort
@@ -17,6 +19,9 @@ from qunfs.protocol.store.interface import Changes, FlatChanges
 
 _LENGTH: Final = Struct(">I")
 _ANSWER: Final = LT_BYTES + _LENGTH.size
+_ELSEWHERE: Final = 1 << 31
+"""Added to the length of an answer of which the record has only the place in its changes."""
+_REFERENCE: Final = Struct(">II")
 _pack: Final = msgpack.Packer().pack
 HEAVY_BYTES: Final = 16 * 1024
 """Records whose changes are longer than this are cut down when these stop meaning anything."""
@@ -49,7 +54,13 @@ def flattened(changes: Changes) -> FlatChanges:
 
 def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
     """A version's stored form; the parent as packed timestamp."""
-    return b"".join((parent, _LENGTH.pack(len(answer)), answer, _pack(changes)))
+    length = len(answer)
+    if length > _REFERENCE.size:
+        for at in range(len(changes) - 1, 0, -3):
+            value = changes[at]
+            if value is not None and len(value) >= length and value.endswith(answer):
+                return b"".join((parent, _REFERENCE.pack(_ELSEWHERE + length, at), _pack(changes)))
+    return b"".join((parent, _LENGTH.pack(length), answer, _pack(changes)))
 
 
 def record_parent(record: bytes) -> LogicalTimestamp:
@@ -59,7 +70,11 @@ def record_parent(record: bytes) -> LogicalTimestamp:
 
 def record_answer(record: bytes) -> bytes:
     """The answer of a stored version."""
-    return record[_ANSWER : _ANSWER + _LENGTH.unpack_from(record, LT_BYTES)[0]]
+    length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
+    if length < _ELSEWHERE:
+        return record[_ANSWER : _ANSWER + length]
+    value: bytes = msgpack.unpackb(record[_changes_start(record) :])[_LENGTH.unpack_from(record, _ANSWER)[0]]
+    return value[_ELSEWHERE - length :]
 
 
 def record_changes(record: bytes) -> Changes:
@@ -70,7 +85,7 @@ def record_changes(record: bytes) -> Changes:
 
 def _changes_start(record: bytes) -> int:
     length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
-    return _ANSWER + length
+    return _ANSWER + length if length < _ELSEWHERE else LT_BYTES + _REFERENCE.size
 
 
 class Version:

@@ -2,7 +2,7 @@
 
 from qunfs.protocol.model.errors import VersionMissing
 from qunfs.protocol.replica import acceptance
-from qunfs.protocol.store import forgetting, migration
+from qunfs.protocol.store import forgetting, loading, migration
 from qunfs.protocol.store.held_object import HeldObject
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -10,11 +10,13 @@ from tests.mutants.patching import replace, returns, wrap
 
 SKIP = "docs/protocol.md, skip rule"
 KEPT = "docs/protocol.md, kept versions"
+RESTING = "docs/protocol.md, objects at rest"
 DAMAGE = "docs/protocol.md, damaged objects"
 FORMATS = "docs/upgrade.md"
 
 RULES = "tests/protocol/test_rules_acceptance.py"
 VERSIONS = "tests/store/test_versions.py"
+FORGETTING = "tests/store/test_forgetting.py"
 DAMAGED = "tests/protocol/test_damaged.py"
 RELEASED = "tests/released/test_replicas.py"
 
@@ -88,3 +90,36 @@ def damaged_siblings_are_in_the_way() -> None:
 def released_copies_stand_for_nothing() -> None:
     """What is held only under a copy's name is not found under that of the version copied."""
     returns(migration._stand_ins, ())
+
+
+@mutant("a tombstone outlives the process", RESTING, f"{FORGETTING}::test_a_tombstone_is_all_that_is_left")
+def tombstones_are_not_looked_for() -> None:
+    """After a restart a buried object passes for one that nobody has made."""
+    returns(loading.are_all_plain, True)
+
+
+@mutant(
+    "old versions are bounded in bytes",
+    KEPT,
+    f"{FORGETTING}::test_old_versions_are_bounded_in_bytes_the_same_after_a_crash",
+)
+def old_versions_of_any_size() -> None:
+    """Only their number counts."""
+    returns(VersionStore._collect_old, None)
+
+
+@mutant(
+    "an object that is used does not come to rest",
+    RESTING,
+    f"{FORGETTING}::test_who_uses_an_object_that_is_about_to_rest_finds_all_its_versions",
+)
+def rest_overtakes_changes() -> None:
+    """What was worked out for its rest is written over what has happened since."""
+
+    def stay_about_to_rest(real, self, obj):
+        rested = dict(self._rested)
+        known = real(self, obj)
+        self._rested.update(rested)
+        return known
+
+    wrap(VersionStore._read, stay_about_to_rest)
