@@ -78,4 +78,4 @@ def test_no_cluster_is_made_with_times_that_no_file_holds(tmp_path) -> None:
 
 def test_a_short_grace_is_warned_of() -> None:
     assert not Times(gc_grace_s=3600).warnings()
-    assert "can be lost" in Times(gc_grace_s=3599).warnings()[0]
+    assert "takes half of it fails" in Times(gc_grace_s=3599).warnings()[0]

@@ -121,7 +121,8 @@ class Cluster:
     @cached_property
     def limits(self) -> Limits:
         """What replicas and clients go by."""
-        return replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
+        limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
+        return replace(limits, commit_within_s=self.times.gc_grace_s / 2)
 
     @property
     def highest_index(self) -> int:

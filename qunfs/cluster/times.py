@@ -39,7 +39,7 @@ class Times:
         """What whoever sets such times must know."""
         if self.gc_grace_s >= SAFE_GRACE_S:
             return []
-        return ["warning: with a gc_grace below 1h, files that are being written can be lost; that is for tests only"]
+        return ["warning: with a gc_grace below 1h, a write that takes half of it fails, and clocks must agree closely"]
 
 
 DEFAULT_TIMES: Final = Times()

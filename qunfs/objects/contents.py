@@ -2,18 +2,22 @@
 
 from typing import Final
 
+import msgpack
+
 from qunfs.objects.argument_types import Nothing, fields
 from qunfs.objects.attributes import parse_changes, set_attributes
 from qunfs.objects.codes import REPLICATED, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import EXECUTE, READ, allows, is_owner, require_write
+from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ROOT_ROW
+from qunfs.protocol.model.operation import Operation
 
 COMMIT: Final = "attr.commit"
 PUSH: Final = "attr.push"
 
 FRESH_NS: Final = 15 * 60 * 1_000_000_000
-"""How long after its blocks were stored a root is taken.  Garbage must be kept for longer than this."""
+"""How long after its blocks were stored a root is taken.  After that a mount stores them again."""
 
 _ROOT_BYTES: Final = 33
 _DEPTH_MAX: Final = 6
@@ -68,6 +72,21 @@ def push(call: Invocation) -> None:
     attributes.generation += 1
     node.touch(call.now)
     _set_root(call, node, root, stored)
+
+
+def _age_untrusted(operation: Operation, wall_ns: int) -> int:
+    """Of the blocks below a new root, by a replica's clock.  0 where the method will set no such root anyway."""
+    try:
+        argument = msgpack.unpackb(operation.argument)
+    except (ValueError, TypeError):
+        return 0
+    if not isinstance(argument, list) or len(argument) < 2 or not argument[-2]:
+        return 0
+    stored = argument[-1]
+    return wall_ns - stored if isinstance(stored, int) and operation.client_time - stored <= FRESH_NS else 0
+
+
+REGISTRY.ages[COMMIT] = REGISTRY.ages[PUSH] = _age_untrusted
 
 
 def is_root(root: bytes, size: int) -> bool:

@@ -1,8 +1,9 @@
 """Deletes the blocks that no file names.
 
-A new root consists of blocks of the old one and of blocks that were put at most FRESH_NS before, and a put pardons.  So
-when a block has stayed condemned for longer than that, no file can come to name it any more.  If a survey that *begins*
-after this does not find it, it is garbage for good.  All times are those of the server that has the block.
+A new root consists of blocks of the old one and of blocks that were put a short while before: at most FRESH_NS, and
+at most half the cluster's grace.  A put pardons.  So when a block has stayed condemned for the grace, no file can come
+to name it any more.  If a survey that *begins* after this does not find it, it is garbage for good.  All times are
+those of the server that has the block.  Nothing here depends on who made a mark, so collectors need no lock.
 """
 
 import time

@@ -177,7 +177,7 @@ class _Push:
         for offset, data in () if fd is None else _data_of(fd, attributes.size):
             if draft.weight >= STEP_BYTES and attributes.size > STEP_BYTES:
                 await self._store_blocks(draft, draft.size)
-                if time.time_ns() - stored > ANCHOR_AFTER_NS:
+                if time.time_ns() - stored > min(ANCHOR_AFTER_NS, self._survey.core.cluster.times.gc_grace_s * 1e9 / 8):
                     await self._anchor.hold(draft.base, stored)
                     stored = time.time_ns()
             draft.write(offset, data)

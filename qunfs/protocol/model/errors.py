@@ -75,11 +75,17 @@ class Removed(OperationRefused):
         return "replicas refused the operation: one of its objects is removed"
 
 
+_MINUTE_S = 60.0
+"""No replica refuses a clock that is as near as this."""
+
+
 class WrongClock(OperationRefused):
-    """The client's clock is too far from those of the replicas."""
+    """The client's clock is too far from those of the replicas, or a commit has come too long after its blocks."""
 
     def __init__(self, ahead_s: float) -> None:
-        super().__init__(f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it")
+        wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
+        slow = "a write took more than half of gc_grace, or clocks differ by that: make it longer in cluster.toml"
+        super().__init__(slow if abs(ahead_s) < _MINUTE_S else wrong)
 
 
 def ahead_or_behind(seconds: float) -> str:

@@ -59,6 +59,9 @@ class Limits:
     client_time_window_ns: int = 600 * 1_000_000_000
     """How far correct clocks may be apart; wide, since those of clients only feed mtime and ctime."""
 
+    commit_within_s: float = 43200.0
+    """Half the time for which garbage is kept: a commit whose blocks are older is refused."""
+
     sessions_per_client: int = 16
     """Recent duplicate-cache entries that a home object keeps per client however long they are; of short ones, more."""
 

@@ -158,6 +158,8 @@ class Registry:
         """Called with home and time of an update that sweeps the duplicate cache, to drop what else is old there."""
         self.places: Final[dict[bytes, tuple[int, int]]] = {}
         """By the key of a row that anybody may write to any id, the range of ids where that is no litter."""
+        self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
+        """By method: at a time in ns, the age of the blocks that an update names.  Those do not keep for ever."""
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
@@ -191,6 +193,14 @@ class Registry:
     def find(self, name: str, version: int) -> Method | None:
         """The method, or None when replicas of this release do not know it."""
         return self._methods.get((name, version))
+
+    def age_ns(self, update: "Operation", wall_ns: int) -> int:
+        """Of the oldest blocks that an update or its members name; 0 if there are none."""
+        age_of = self.ages.get(update.method)
+        oldest = 0 if age_of is None else age_of(update, wall_ns)
+        for member in update.members:
+            oldest = max(oldest, self.age_ns(member, wall_ns))
+        return oldest
 
     def grows(self, update: "Operation | Call") -> bool:
         """Whether an update, or one of its members, is refused where disks are full."""

@@ -99,6 +99,11 @@ def in_time(operation: Operation, wall_ns: int, limits: Limits) -> bool:
     return abs(operation.client_time - wall_ns) <= limits.client_time_window_ns
 
 
+def is_overdue(age_ns: int, limits: Limits) -> bool:
+    """Whether blocks of this age could be collected before a survey sees the root that names them."""
+    return age_ns > 0 and age_ns > limits.commit_within_s * 1e9
+
+
 def may_list(rights: Rights | None) -> bool:
     """Whether a client may ask which objects there are.
 

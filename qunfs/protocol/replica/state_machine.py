@@ -77,6 +77,7 @@ from qunfs.protocol.replica.admission import (
     Rights,
     can_be_remembered,
     in_time,
+    is_overdue,
     lease_refusal,
     may_hurry,
     may_list,
@@ -460,7 +461,8 @@ class Replica:
             return UpdateReply(Status.REFUSED, answer=text.encode())
         if not can_be_remembered(request.operation):
             return UpdateReply(Status.REFUSED, answer=b"an update needs a home object and a sequence number")
-        if not in_time(request.operation, wall_ns, self.limits):
+        age_ns = self._registry.age_ns(request.operation, wall_ns)
+        if not in_time(request.operation, wall_ns, self.limits) or is_overdue(age_ns, self.limits):
             return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
         return None
 

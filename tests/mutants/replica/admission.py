@@ -37,6 +37,17 @@ def client_time_unchecked() -> None:
     returns(admission.in_time, True)
 
 
+@mutant(
+    "a commit comes within half the grace",
+    "docs/contents-upkeep.md, why nothing in use is deleted",
+    "tests/upkeep/test_short_grace.py::test_a_commit_that_comes_after_its_blocks_were_collected_fails",
+    quick=False,
+)
+def overdue_commits_are_taken() -> None:
+    """A slow writer's file names blocks that are gone."""
+    returns(admission.is_overdue, False)
+
+
 @mutant("repairs of readers are rate limited", ADMISSION, f"{RULES}::test_readers_may_repair_now_and_then")
 def repairs_unlimited() -> None:
     """A reader may ask for any number of repairs."""
