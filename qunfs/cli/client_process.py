@@ -5,6 +5,7 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -23,6 +24,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.protocol.model.operation import Credentials
+from qunfs.upkeep.schedule import minute_or
 
 if TYPE_CHECKING:
     from qunfs.blocks.client import BlockClient
@@ -126,6 +128,14 @@ async def _keep_local_record(
                 recorded = True
         shown = now
         await trio.sleep(RECORD_SECONDS)
+
+
+async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
+    """Delete the local contents of files that other clients have removed.  A start does not pay for loading that."""
+    await trio.sleep(minute_or(core.cluster.times.gc_every_s))
+    from qunfs.upkeep.local_garbage import keep_clean
+
+    await keep_clean(core, folder)
 
 
 async def tell_counts(throttle: Throttle) -> None:

@@ -14,7 +14,15 @@ import trio
 
 from qunfs import garbage_collection, mounts, whereabouts
 from qunfs.cli.client_process import RECORD_SECONDS as RECORD_SECONDS
-from qunfs.cli.client_process import Announce, await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
+from qunfs.cli.client_process import (
+    Announce,
+    await_quorum,
+    expected_error,
+    keep_folder_clean,
+    keep_record,
+    stop_on_signals,
+    tell_counts,
+)
 from qunfs.cli.clocks import ask_for_clocks
 from qunfs.cli.mount_options import KERNEL_FLAGS, TIMEO, typed_options
 from qunfs.cli.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
@@ -130,6 +138,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
                 blocks.yield_to(_fuse_descriptor())
             nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
             nursery.start_soon(_try_mountpoint, request, core, announce)
+            nursery.start_soon(keep_folder_clean, core, request.contents)
 
         def give_up(task: trio.lowlevel.Task) -> bool:
             return core.give_up(task) or (blocks is not None and blocks.give_up(task))

@@ -17,7 +17,14 @@ import trio
 from qunfs import garbage_collection, mounts, whereabouts
 from qunfs.blocks.client import BlockClient
 from qunfs.cli.block_access import block_access
-from qunfs.cli.client_process import await_quorum, expected_error, keep_record, stop_on_signals, tell_counts
+from qunfs.cli.client_process import (
+    await_quorum,
+    expected_error,
+    keep_folder_clean,
+    keep_record,
+    stop_on_signals,
+    tell_counts,
+)
 from qunfs.cli.clocks import ask_for_clocks
 from qunfs.cli.mount_reports import Announcer
 from qunfs.cli.notifying import tell_ready
@@ -161,6 +168,7 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
                 blocks,
                 request.metrics,
             )
+            nursery.start_soon(keep_folder_clean, core, request.contents)
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
             print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
             tell_ready(f"serving {url}")

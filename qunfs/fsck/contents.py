@@ -69,7 +69,7 @@ class ContentsCheck:
         try:
             for folder in sorted((self._folder / "data").iterdir()):
                 for path in sorted(folder.iterdir()) if folder.is_dir() else ():
-                    obj = _object_of(folder.name, path.name)
+                    obj = object_of(folder.name, path.name)
                     if obj is not None:
                         yield obj, path
         except OSError as error:
@@ -136,7 +136,7 @@ def _free(path: Path) -> Path:
     return next(one for one in paths if not os.path.lexists(one))
 
 
-def _object_of(folder: str, name: str) -> int | None:
+def object_of(folder: str, name: str) -> int | None:
     """The id that a content file is named after, if it is one."""
     if len(name) != 16 or not set(name) <= set("0123456789abcdef"):
         return None

@@ -1,0 +1,109 @@
+"""Deletes the local contents of files that other clients have removed.  The mount or NFS server of the folder does it.
+
+As with blocks, one run marks and a run after the grace deletes.  ``FOLDER/garbage`` has a line for each mark, with the
+file's id and the time; its own mtime is the end of the last run.
+"""
+
+import logging
+import math
+import os
+import re
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.cluster import keys
+from qunfs.driver.client import QuClient
+from qunfs.fsck.contents import object_of
+from qunfs.fsck.walk import replies
+from qunfs.fuse_client import belonging
+from qunfs.nfs.calls import query_call
+from qunfs.nfs.types import nfsstat3
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.upkeep.schedule import minute_or
+
+log = logging.getLogger("qunfs.mount")
+
+MARKS: Final = "garbage"
+_MARKS_MAX: Final = 200_000
+"""Some 20 MB during a run.  Other garbage waits for a later one."""
+_TOGETHER: Final = 64
+_REST: Final = 4
+"""A run pauses for so many times as long as it has worked."""
+
+
+async def keep_clean(core: QuClient, folder: Path) -> None:
+    """Collect every ``gc_every`` until cancelled, whatever goes wrong with that."""
+    failed = 0.0
+    while True:
+        times = core.cluster.times
+        try:
+            is_due = abs(time.time() - max(failed, _ended(folder))) >= times.gc_every_s  # clocks may be set back
+            if is_due and (deleted := await collect(core, folder, times.gc_grace_s)):
+                log.info("%s: deleted the contents of %d files that others have removed", folder, deleted)
+        except* (QunfsError, OSError) as errors:
+            failed = time.time()
+            log.warning("%s keeps the contents of files that others have removed: %s", folder, errors.exceptions[0])
+        await trio.sleep(minute_or(times.gc_every_s))
+
+
+def _ended(folder: Path) -> float:
+    try:
+        return (folder / MARKS).stat().st_mtime
+    except FileNotFoundError:
+        return _adopted(folder)
+
+
+def _adopted(folder: Path) -> float:
+    """When the folder became this cluster's."""
+    return (folder / belonging.NAME).stat().st_mtime
+
+
+async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
+    """How many files' contents were deleted.  Raises OSError and QunfsError.
+
+    Those from before the folder was this cluster's stay: they may be all that is left of a file that a dump lacks.
+    """
+    old, new = await trio.to_thread.run_sync(_read_marks, folder), dict[int, int]()
+    who, adopted, deleted = Credentials(os.getuid(), os.getgid()), _adopted(folder), 0
+    for last_byte in range(256):
+        files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}", adopted)
+        for start in range(0, len(files), _TOGETHER):
+            some, began = files[start : start + _TOGETHER], trio.current_time()
+            told = await replies(core, [query_call(who, "attr.getattr", obj) for obj, _ in some])
+            for (obj, path), reply in zip(some, told, strict=True):
+                if reply is None or reply.status is not nfsstat3.NFS3ERR_STALE:
+                    continue
+                if time.time() - old.get(obj, math.inf) > grace_s:
+                    await trio.Path(path).unlink(missing_ok=True)
+                    deleted += 1
+                elif obj in old or len(new) < _MARKS_MAX:
+                    new[obj] = old.get(obj, math.ceil(time.time()))
+            await trio.sleep(min(1.0, _REST * (trio.current_time() - began)))
+    await trio.to_thread.run_sync(_write_marks, folder, new)
+    return deleted
+
+
+def _files_in(directory: Path, since: float) -> list[tuple[int, str]]:
+    found = []
+    with suppress(FileNotFoundError), os.scandir(directory) as entries:
+        for entry in entries:
+            with suppress(FileNotFoundError):
+                if (obj := object_of(directory.name, entry.name)) and entry.stat().st_mtime >= since:
+                    found.append((obj, entry.path))
+    return found
+
+
+def _read_marks(folder: Path) -> dict[int, int]:
+    with suppress(FileNotFoundError), (folder / MARKS).open("rb") as lines:
+        marks = (re.fullmatch(rb"([0-9a-f]{16}) ([0-9]{1,12})\n", line) for line in lines)
+        return {int(mark[1], 16): int(mark[2]) for mark in marks if mark}
+    return {}
+
+
+def _write_marks(folder: Path, marks: dict[int, int]) -> None:
+    keys.replace(folder / MARKS, "".join(f"{obj:016x} {at}\n" for obj, at in marks.items()), 0o600)
