@@ -37,9 +37,9 @@ def deploy(
     They are filled in for the cluster and for this installation of qunfs, and hold no keys.  Nothing is started; the
     next steps are printed.
 
-    systemd gets units for the servers whose keys are in DIR and, with a client's keys, for the NFS server, gc and
-    scrub.  They run as the owner of DIR.  compose and kubernetes run all servers, and come with a Containerfile.
-    monitoring is for Prometheus and Grafana, and logrotate for the logs in DIR/log.
+    systemd gets units for the servers whose keys are in DIR and, with a client's keys, for the NFS server and
+    upkeep.  They run as the owner of DIR.  compose and kubernetes run all servers and upkeep, kubernetes also an NFS
+    server; both come with a Containerfile.  monitoring is for Prometheus and Grafana, and logrotate for DIR/log.
 
     \b
     Example:
@@ -56,9 +56,9 @@ def deploy(
         case Kind.SYSTEMD:
             made = machine.systemd(loaded, client)
         case Kind.COMPOSE:
-            made = containers.compose(loaded, image)
+            made = containers.compose(loaded, image, client)
         case Kind.KUBERNETES:
-            made = containers.kubernetes(loaded, image)
+            made = containers.kubernetes(loaded, image, client)
         case Kind.MONITORING:
             made = watching.monitoring(loaded)
         case Kind.LOGROTATE:

@@ -18,6 +18,7 @@ from typing import Final
 
 from qunfs import cluster, processes, whereabouts
 from qunfs.block_server import priority
+from qunfs.cli.notifying import tell_ready
 from qunfs.cli.output import log_to_standard_error
 from qunfs.cli.task_dump import dump_on_signal
 from qunfs.cluster import Cluster
@@ -82,6 +83,8 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
 
         upkeep.serve(loaded, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
     log.info("upkeep runs as %s", client)
+    if not with_replicas:
+        tell_ready(f"runs as {client}")
     is_low, seen = priority.lower_session(), time.monotonic()
     for job in jobs:
         threading.Thread(target=job.follow, name=job.name, daemon=True).start()

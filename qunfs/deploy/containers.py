@@ -6,36 +6,76 @@ import re
 import shlex
 import sys
 from ipaddress import IPv4Address, IPv4Network
+from typing import Final
 
-from qunfs.cluster import FILE_NAME, Cluster, Server
+from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
+from qunfs.deploy.watching import FIRST_PORT
 from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.schedule import keeper_here
+
+_NFS_PORT: Final = 2049
+_NO_KEEPER: Final = "gc and scrub are missing: they need the keys of a client that may act for root; see: qunfs upkeep"
+_ABOUT: Final = {
+    "nfs": "# The NFS server.  It admits nobody but its own pod until you put your clients' addresses into --export.",
+    "upkeep": "# Runs gc and scrub.",
+}
 
 
-def compose(cluster: Cluster, image: str) -> Deployment:
-    """All servers on a bridge of this machine.  Raises LocalError."""
+def compose(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
+    """All servers and upkeep on a bridge of this machine.  Raises LocalError."""
     directory, owner, subnet = plain(cluster.directory.resolve()), cluster.directory.stat(), _subnet(cluster)
-    servers = ""
+    servers, steps = "", ["docker compose up -d"]
     for server in cluster.servers:
         cluster.server_tls(server.index)  # the engine would put an empty directory in place of a missing one
         servers += filled("compose/server.part", directory=directory, index=server.index, host=server.host)
+    if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
+        used = {server.host for server in cluster.servers}
+        host = max(one for one in subnet.hosts() if str(one) not in used)  # the engine might choose a server's
+        servers += filled("compose/upkeep.part", directory=directory, client=keeper, host=host)
+    elif cluster.replicates_contents:
+        steps.append(_NO_KEEPER)
     values = {"project": _project(cluster), "image": image, "uid": owner.st_uid, "gid": owner.st_gid}
     text = filled("compose/compose.yaml", subnet=subnet, servers=servers, **values)
-    return _with_image(image, {"compose.yaml": text}, ["docker compose up -d"])
+    return _with_image(image, {"compose.yaml": text}, steps)
 
 
-def kubernetes(cluster: Cluster, image: str) -> Deployment:
-    """A Service and a StatefulSet for each server.  Raises LocalError."""
-    project, servers, steps = _project(cluster), "", ["bring the image to where the nodes find it"]
-    for server, name in zip(cluster.servers, _service_names(cluster), strict=True):
-        values = {"name": name, "index": server.index, "port": server.port, "ports": _ports(server)}
-        servers += filled("kubernetes/server.part", project=project, image=image, **values)
+def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deployment:
+    """A Service and a StatefulSet for each server, for the NFS server and for upkeep.  Raises LocalError."""
+    names, sets, steps = _service_names(cluster), "", ["bring the image to where the nodes find it"]
+
+    def add(part: str, name: str, whose: str, ports: dict[str, int], storage: str, **values: object) -> None:
+        nonlocal sets
+        values |= {
+            "pod": filled("kubernetes/pod.part", image=image),
+            "volumes": filled("kubernetes/volumes.part", secret=name, storage=storage),
+            "ports": json.dumps([{"name": use, "port": port} for use, port in ports.items() if port]),
+        }
+        sets += filled(f"kubernetes/{part}.part", project=_project(cluster), image=image, name=name, **values)
         steps.append(
-            f"qunfs bundle {shlex.quote(str(cluster.directory))} --server {server.index} -o - | "
+            f"qunfs bundle {shlex.quote(str(cluster.directory))} {whose} -o - | "
             f"kubectl create secret generic {name} --from-file=bundle.tar=/dev/stdin"
         )
-    text = filled("kubernetes/qunfs.yaml", project=project, needed=cluster.n - min(cluster.t, 1), servers=servers)
-    return _with_image(image, {"qunfs.yaml": text}, [*steps, "kubectl apply -f qunfs.yaml"])
+
+    def add_client(role: str, who: str, more: list[str], ports: dict[str, int], cpu: str, storage: str) -> None:
+        name, metrics = f"{names[0].rstrip('-0123456789')}-{role}", FIRST_PORT + cluster.n
+        arguments = json.dumps([role, "/cluster", "--client", who, "--metrics", f"0.0.0.0:{metrics}", *more])
+        values = {"role": role, "about": _ABOUT[role], "arguments": arguments, "cpu": cpu}
+        add("client", name, f"--client {who}", ports | {"metrics": metrics}, storage, **values)
+
+    for server, name in zip(cluster.servers, names, strict=True):
+        ports = {"replica": server.port, "blocks": server.block_port, "metrics": FIRST_PORT + server.index}
+        values = {"index": server.index, "port": server.port, "metrics": ports["metrics"]}
+        add("server", name, f"--server {server.index}", ports, "20Gi", **values)
+    serving = ["--listen", f"0.0.0.0:{_NFS_PORT}", "--export", "/ 127.0.0.1(rw)"]
+    add_client("nfs", cluster.client(client).name, serving, {"nfs": _NFS_PORT}, "500m", "20Gi")
+    if cluster.replicates_contents and (keeper := keeper_here(cluster, cluster.client(client).name)):
+        add_client("upkeep", keeper, [], {}, "10m", "1Gi")
+    elif cluster.replicates_contents:
+        steps.append(_NO_KEEPER)
+    text = filled("kubernetes/qunfs.yaml", project=_project(cluster), needed=cluster.n - min(cluster.t, 1), sets=sets)
+    last = ["in qunfs.yaml, say whom the NFS server admits: --export", "kubectl apply -f qunfs.yaml"]
+    return _with_image(image, {"qunfs.yaml": text}, [*steps, *last])
 
 
 def _with_image(image: str, files: dict[str, str], steps: list[str]) -> Deployment:
@@ -49,11 +89,6 @@ def _with_image(image: str, files: dict[str, str], steps: list[str]) -> Deployme
 
 def _project(cluster: Cluster) -> str:
     return f"qunfs-{cluster.identity.hex()[:8]}"
-
-
-def _ports(server: Server) -> str:
-    ports = {"replica": server.port, "blocks": server.block_port}
-    return json.dumps([{"name": name, "port": port} for name, port in ports.items() if port])
 
 
 def _subnet(cluster: Cluster) -> IPv4Network:

@@ -13,16 +13,17 @@ from qunfs.cluster import Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
 from qunfs.processes import followed, log_directory
 from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.schedule import keeper_here
 
 FSTAB: Final = Path("/etc/fstab")
-_UPKEEP: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
 def systemd(cluster: Cluster, client: str | None) -> Deployment:
     """Units for those whose keys are here.  Raises LocalError."""
     servers = [server for server in range(cluster.n) if cluster.server_directory(server).is_dir()]
     name = cluster.client(client).name
-    values = _values(cluster, servers, name)
+    keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
+    values = _values(cluster, servers, name) | {"upkeep": " qunfs-upkeep.service" if keeper else ""}
     files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
     if servers:
         files["qunfs-server@.service"] = filled("systemd/qunfs-server@.service", mounts=_mounts(cluster), **values)
@@ -31,9 +32,10 @@ def systemd(cluster: Cluster, client: str | None) -> Deployment:
         cluster.client_tls(name)
         files["qunfs-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append("to serve NFS: systemctl enable --now qunfs-nfs")
-        if cluster.replicates_contents:
-            files |= _upkeep(values)
-            steps.append("on one machine: systemctl enable --now qunfs-gc.timer qunfs-scrub.timer")
+    if keeper:
+        files["qunfs-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
+        if not servers:
+            steps.append("gc and scrub start with it, or alone: systemctl enable --now qunfs-upkeep")
     if not files:
         raise LocalError(f"{cluster.directory}: no server's or client's keys are here; bring them with: qunfs bundle")
     return Deployment(files, steps)
@@ -45,15 +47,6 @@ def logrotate(cluster: Cluster) -> Deployment:
     user, group = _owner(logs if logs.exists() else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
     return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
-
-
-def _upkeep(values: dict[str, str]) -> dict[str, str]:
-    files = {}
-    for job, when in _UPKEEP.items():
-        options = f"{job.upper()}_OPTIONS"
-        files[f"qunfs-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
-        files[f"qunfs-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when)
-    return files
 
 
 def _mounts(cluster: Cluster) -> str:

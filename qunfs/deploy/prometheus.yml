@@ -10,4 +10,7 @@ scrape_configs:
       - targets: @TARGETS@
   - job_name: qunfs-mounts
     static_configs:
-      - targets: []  # add "HOST:PORT" of each mount with -o metrics=, and of each NFS server with --metrics
+      - targets: @MOUNTS@  # add "HOST:PORT" of each mount with -o metrics=, and of each NFS server with --metrics
+  - job_name: qunfs-upkeep
+    static_configs:
+      - targets: @UPKEEP@  # with replicated contents: "HOST:PORT" of each qunfs upkeep --metrics

@@ -1,6 +1,7 @@
 """Files for Prometheus and Grafana."""
 
 import json
+import re
 from typing import Final
 
 from qunfs.cluster import Cluster
@@ -15,12 +16,19 @@ def monitoring(cluster: Cluster) -> Deployment:
     files = {name: filled(f"monitoring/{name}") for name in ("alerts.yml", "dashboard.json")}
     hosts = [f"[{server.host}]" if ":" in server.host else server.host for server in cluster.servers]
     targets = [f"{host}:{port}" for port, host in enumerate(hosts, FIRST_PORT)]
-    files["prometheus.yml"] = filled("prometheus.yml", targets=json.dumps(targets))
+    is_local, upkeep_port = all(is_loopback(server.host) for server in cluster.servers), FIRST_PORT + cluster.n
+    mounts, upkeep = [], [f"{hosts[0]}:{upkeep_port}"] * is_local
+    if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):  # as for Kubernetes, whose files have these two
+        mounts, upkeep = ([f"{hosts[0].replace('0', role, 1)}:{upkeep_port}"] for role in ("nfs", "upkeep"))
+    lists = {"targets": targets, "mounts": mounts, "upkeep": upkeep * cluster.replicates_contents}
+    files["prometheus.yml"] = filled("prometheus.yml", **{name: json.dumps(one) for name, one in lists.items()})
     anywhere = "[::]:" if any(":" in host for host in hosts) else "0.0.0.0:"
-    where = "" if all(is_loopback(server.host) for server in cluster.servers) else anywhere
+    where = "" if is_local else anywhere
     steps = [
         f"start the servers with --metrics {where}{FIRST_PORT}+",
         "prometheus --config.file prometheus.yml",
         "import dashboard.json into Grafana",
     ]
+    if cluster.replicates_contents and not upkeep:
+        steps.insert(1, f"start upkeep with --metrics {where}{upkeep_port}, and add it to prometheus.yml")
     return Deployment(files, steps)

@@ -62,7 +62,7 @@ def may_keep(client: Client) -> bool:
     return client.rights == "rw" and client.squash == "none" and client.uids[0] == client.gids[0] == 0
 
 
-def keeper_here(cluster: Cluster) -> str | None:
-    """The first client that may do the jobs and has its keys on this machine."""
-    here = (one.name for one in cluster.clients if may_keep(one) and cluster.client_directory(one.name).is_dir())
-    return next(here, None)
+def keeper_here(cluster: Cluster, preferred: str | None = None) -> str | None:
+    """A client that may do the jobs and has its keys on this machine."""
+    here = [one.name for one in cluster.clients if may_keep(one) and cluster.client_directory(one.name).is_dir()]
+    return preferred if preferred in here else next(iter(here), None)

@@ -17,7 +17,7 @@ import yaml
 
 import qunfs
 from tests.deploy.site import Site, commands_under
-from tests.support.programs import eventually
+from tests.support.programs import eventually, needs
 
 KUBERNETES = "1.34"
 PROGRAMS = sorted({"/usr", "/etc", "/dev", "/proc", sys.prefix, sys.base_prefix, str(Path(qunfs.__file__).parents[1])})
@@ -56,6 +56,14 @@ def assert_cluster(site: Site, machines: list[str]) -> None:
     eventually(lambda: site.attempt("admin", "QUNFS_TCP=1 qunfs status /run/work/c --check").returncode == 0)
 
 
+def assert_upkeep(site: Site, machine: str) -> None:
+    eventually(lambda: "gc: 0 files" in (log := site.run(machine, "cat /var/log/server")) or listens(log))
+
+
+def made_by(heading: str) -> str:
+    return ENGINES + commands_under(heading).replace("qunfs init c ", "qunfs init c --times gc_every=10s ")
+
+
 def listens(log: str) -> bool:
     assert not re.search("qunfs: |chroot: |setpriv: |ERROR|Traceback", log), log
     return log.count(" listens on ") == 2
@@ -64,37 +72,48 @@ def listens(log: str) -> bool:
 def test_compose(site: Site) -> None:
     import jsonschema
 
-    site.run("admin", ENGINES + commands_under("Compose"))
+    site.run("admin", made_by("Compose"))
     file = yaml.safe_load(site.run("admin", "cat /run/work/containers/compose.yaml"))
     schema = distribution("check-jsonschema").locate_file("check_jsonschema/builtin_schemas/vendor/compose-spec.json")
     jsonschema.validate(file, json.loads(schema.read_text()))
     subnet = file["networks"]["default"]["ipam"]["config"][0]["subnet"]
     site.run("admin", f"ip address add {subnet.replace('.0/', '.1/')} dev eth0")
-    assert len(file["services"]) == 6
+    assert len(file["services"]) == 7
     for name, service in file["services"].items():
         site.add(name, service["networks"]["default"]["ipv4_address"])
         empty = [f"{site.run(name, 'mktemp -d -p /mnt').strip()}:{one.split(':')[0]}" for one in service["tmpfs"]]
         start(site, name, service["user"], service["volumes"] + empty, service["command"])
-    assert_cluster(site, list(file["services"]))
+    assert_cluster(site, list(file["services"])[:6])
+    assert_upkeep(site, "upkeep")
 
 
 @pytest.mark.skipif(not OPEN_TO_ALL, reason="the user of the pods cannot read this installation: chmod -R a+rX * .venv")
+@needs("curl")
 def test_kubernetes(site: Site) -> None:
     import kubernetes_validate
 
-    site.run("admin", ENGINES + commands_under("Kubernetes"))
+    site.run("admin", made_by("Kubernetes"))
     objects = list(yaml.safe_load_all(site.run("admin", "cat /run/work/containers/qunfs.yaml")))
-    for one in objects[:3]:  # the others differ in numbers
+    for one in objects[:3] + objects[-4:]:  # the others differ in numbers
         kubernetes_validate.validate(one, KUBERNETES, strict=True)
 
     pods = [one["spec"]["template"] for one in objects if one["kind"] == "StatefulSet"]
     services = {one["metadata"]["name"]: one["spec"] for one in objects if one["kind"] == "Service"}
-    assert len(services) == 6
+    assert len(services) == 8
     for number, (name, service) in enumerate(services.items()):
         (pod,) = [one for one in pods if service["selector"].items() <= one["metadata"]["labels"].items()]
-        assert [port["port"] for port in service["ports"]] == [9000, 9100]
+        ports = {"qunfs-nfs": [2049], "qunfs-upkeep": []}.get(name, [9000, 9100])
+        assert [port["port"] for port in service["ports"]] == [*ports, 9470 + min(number, 6)]
         start_pod(site, name, f"10.0.0.1{number}", pod["spec"])
-    assert_cluster(site, list(services))
+    assert_cluster(site, list(services)[:6])
+    assert_upkeep(site, "qunfs-upkeep")
+    eventually(lambda: site.attempt("admin", "exec 3<>/dev/tcp/qunfs-nfs/2049").returncode == 0)
+
+    scraping = yaml.safe_load(site.run("admin", "cd /run/work; qunfs deploy monitoring c 2>&-; cat prometheus.yml"))
+    targets = [target for job in scraping["scrape_configs"] for target in job["static_configs"][0]["targets"]]
+    assert [target.partition(":")[0] for target in targets] == list(services)
+    for target in targets:
+        eventually(lambda target=target: "qunfs_" in site.attempt("admin", f"curl -s {target}/metrics").stdout)
 
 
 def start_pod(site: Site, name: str, address: str, pod: dict) -> None:

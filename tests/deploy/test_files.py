@@ -41,9 +41,10 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
     deploy(Kind.SYSTEMD, made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
-    assert len(units) == 6
+    assert len(units) == 3
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
-    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[-1].read_text()
+    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[1].read_text()
+    assert all("Wants=network-online.target qunfs-upkeep.service\n" in unit.read_text() for unit in units[:2])
     assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
     tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
 
@@ -63,8 +64,8 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
         (units / names[-1]).write_text(f"[Mount]\nWhat=/dev/sdz\nWhere={where}\nOptions=_netdev\n")
     assert f"\nBefore={names[0]}\n" in (units / "qunfs-server@.service").read_text()
     assert f'RequiresMountsFor="{made}" "{tmp_path}/disk"\n' in (units / "qunfs-nfs.service").read_text()
-    services = "qunfs-server@0.service qunfs-nfs.service qunfs-gc.service qunfs-scrub.service"
-    wanted = f"multi-user.target remote-fs-pre.target {services} qunfs-gc.timer qunfs-scrub.timer {' '.join(names)}"
+    services = "qunfs-server@0.service qunfs-nfs.service qunfs-upkeep.service"
+    wanted = f"multi-user.target remote-fs-pre.target {services} {' '.join(names)}"
     (units / "boot.target").write_text(f"[Unit]\nWants={wanted}\n")
     monkeypatch.setenv("SYSTEMD_UNIT_PATH", f"{units}:")
     assert not re.search("cycle|qunfs-", tool("systemd-analyze", "verify", "--man=no", "boot.target"))
@@ -73,12 +74,12 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
 def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
     for _ in range(2):
         deploy(Kind.SYSTEMD, made, tmp_path)
-    (tmp_path / "qunfs-gc.timer").write_text("mine")
+    (tmp_path / "qunfs-upkeep.service").write_text("mine")
     with pytest.raises(LocalError, match="--force"):
         deploy(Kind.SYSTEMD, made, tmp_path)
-    assert (tmp_path / "qunfs-gc.timer").read_text() == "mine"
+    assert (tmp_path / "qunfs-upkeep.service").read_text() == "mine"
     deploy(Kind.SYSTEMD, made, tmp_path, force=True)
-    assert "OnCalendar" in (tmp_path / "qunfs-gc.timer").read_text()
+    assert "ExecStart" in (tmp_path / "qunfs-upkeep.service").read_text()
 
 
 @pytest.mark.parametrize("kind", [Kind.COMPOSE, Kind.KUBERNETES])

@@ -52,6 +52,14 @@ def test_a_server_behind_nat_starts_with_listen(site: Site) -> None:
     assert "10.0.0.2:9000" in site.run("admin", "qunfs up /srv/c --listen 10.0.0.2; ss -ltn")
 
 
+def test_upkeep_with_a_unit_comes_and_goes_with_the_servers(site: Site) -> None:
+    site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 --contents replicated --times gc_every=1s")
+    site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system; qunfs up /srv/c")
+    eventually(lambda: "gc: 0 files" in site.run("admin", "cat /var/log/qunfs-upkeep.log"))
+    assert "upkeep stops" in site.run("admin", "qunfs down /srv/c; cat /var/log/qunfs-upkeep.log")
+    assert site.run("admin", "find /srv/c ! -user daemon -o -name 'upkeep.*'") == ""
+
+
 def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(site: Site) -> None:
     site.run("admin", "mkdir -p /run/systemd/system; qunfs init /srv/c -b 0 -t 1; rm -r /srv/c/clients")
     site.run("admin", "chown -R daemon: /srv/c; qunfs deploy systemd /srv/c -o /etc/systemd/system")

@@ -26,6 +26,7 @@ OF_REPLICAS = {
     "qunfs_blocks_capacity_bytes": "100",
 }
 OF_MOUNTS = {"up": "1", "qunfs_client_waiting": "0", "qunfs_client_refused_updates_total": "3"}
+OF_UPKEEP = {"qunfs_upkeep_failing": "0", "qunfs_upkeep_late": "0"}
 OF_MOUNTS_BY_SERVER = {"qunfs_client_reaches": "1", "qunfs_client_evidence": "1"}
 """Healthy values; ``a+b`` grows by b each minute."""
 FAULTS = [
@@ -43,6 +44,9 @@ FAULTS = [
     ("OlderConfiguration", "version.*host0", "1"),
     ("BlockServerDown", "blocks_up.*host0", "0"),
     ("BlocksNearlyFull", "free.*host0", "9"),
+    ("UpkeepFailed", "upkeep_failing", "1"),
+    ("UpkeepLate", "upkeep_late", "1"),
+    ("UpkeepMissing", "^qunfs_upkeep", "_"),
     ("MountDown", "^up.*mounts", "0"),
     ("MountWaiting", "waiting", "1"),
     ("ReplicaUnreached", 'client_reaches.*server="0"', "0"),
@@ -54,7 +58,7 @@ FAULTS = [
 
 def healthy() -> dict[str, str]:
     mount = 'job="qunfs-mounts",instance="laptop",client="c",mount="/m"'
-    pages = {mount: OF_MOUNTS}
+    pages = {mount: OF_MOUNTS, 'job="qunfs-upkeep",instance="admin",task="gc"': OF_UPKEEP}
     for server in range(6):
         pages[f'job="qunfs-replicas",instance="host{server}",server="{server}"'] = OF_REPLICAS
         pages[f'{mount},server="{server}"'] = OF_MOUNTS_BY_SERVER

@@ -198,9 +198,10 @@ def test_dashboard_and_alerts_follow_a_run_with_failures(system: System, nfs_log
         names = {one["metric"]["alertname"].removeprefix("Qunfs") for one in query('ALERTS{alertstate="firing"}')}
         return names - {"BlocksNearlyFull"}  # which depends on this machine
 
-    with scraping({"qunfs-replicas": replicas, "qunfs-mounts": clients}, tmp_path) as query:
+    upkeep = address_in(made.directory / "log/upkeep.log")
+    with scraping({"qunfs-replicas": replicas, "qunfs-mounts": clients, "qunfs-upkeep": [upkeep]}, tmp_path) as query:
         subprocess.run([PROGRAMS / "promtool", "check", "rules", MONITORING / "alerts.yml"], check=True)
-        for address in (replicas[0], *clients):
+        for address in (replicas[0], upkeep, *clients):
             subprocess.run([PROGRAMS / "promtool", "check", "metrics"], input=get(address)[1], text=True, check=True)
         assert figure(clients[1], "client_nfs_connections") == 0
         with stopped(block_pid(made, 2)):

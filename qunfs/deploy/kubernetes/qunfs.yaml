@@ -7,4 +7,4 @@ spec:
   minAvailable: @NEEDED@
   selector:
     matchLabels: {app.kubernetes.io/instance: @PROJECT@}
-@SERVERS@
+@SETS@

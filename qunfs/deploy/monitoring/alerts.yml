@@ -1,4 +1,4 @@
-# Alert rules for Prometheus.  They expect the jobs qunfs-replicas and qunfs-mounts (docs/monitoring.md).
+# Alert rules for Prometheus.  They expect the jobs qunfs-replicas, qunfs-mounts and qunfs-upkeep (docs/monitoring.md).
 groups:
   - name: qunfs
     rules:
@@ -97,6 +97,30 @@ groups:
         annotations:
           summary: Block server {{ $labels.server }} has less than a tenth of its disk left.
           description: Remove files and run qunfs contents gc, or add space.
+
+      - alert: QunfsUpkeepFailed
+        expr: qunfs_upkeep_failing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The last {{ $labels.task }} has failed, or left something undone.
+          description: Run qunfs status --check, which says why, and see the log of upkeep at {{ $labels.instance }}.
+
+      - alert: QunfsUpkeepLate
+        expr: qunfs_upkeep_late == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: No {{ $labels.task }} has ended well for three of its periods.
+          description: Run qunfs status --check, and see the log of upkeep at {{ $labels.instance }}.
+
+      - alert: QunfsUpkeepMissing
+        expr: max by (filesystem) (qunfs_blocks_up) unless on (filesystem) qunfs_upkeep_late{job="qunfs-upkeep"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Nothing is seen to collect garbage and to scrub.
+          description: Run qunfs upkeep with --metrics on a client's machine, and add it to prometheus.yml.
 
       - alert: QunfsMountDown
         expr: up{job="qunfs-mounts"} == 0

@@ -1,0 +1,155 @@
+"""Upkeep as "up" starts it, and the records by which machines take turns."""
+
+import json
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+
+from qunfs import cluster, processes, whereabouts
+from qunfs.cli import upkeep_beside, upkeep_run
+from qunfs.cluster import Cluster
+from qunfs.cluster.times import parse_times
+from qunfs.driver.registers import open_registers
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep import records
+from qunfs.upkeep.schedule import Record
+from tests.support.clusters import ASYNC
+from tests.support.programs import QUNFS, done, eventually, qunfs
+from tests.upkeep.house import DATA, House, User
+from tests.watching.prometheus import address_in, get
+
+DAY = 86400
+
+
+@pytest.fixture
+def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    made = cluster.create(tmp_path / "c", b=0, contents="replicated", times=parse_times(request.param))
+    done("up", made.directory, *ASYNC, "--metrics", 0)
+    yield made
+    done("down", made.directory)
+
+
+def record_of(made: Cluster, job: str = "gc", put: Record | None = None, client: str = "client-1") -> Record | None:
+    async def run() -> Record | None:
+        async with open_registers(made, client=client) as registers:
+            if put is not None:
+                await records.write(registers, job, client, put)
+            return await records.read(registers, job)
+
+    return trio.run(run)
+
+
+def problems(made: Cluster) -> list[str]:
+    return json.loads(qunfs("status", made.directory, "--check", "--json", "--timeout", 60).stdout)["problems"]
+
+
+async def blocks_held(user: User) -> int:
+    return (await user.blocks.usage(0)).blocks
+
+
+@pytest.mark.parametrize("small", ["gc_every=1s,gc_grace=4s,scrub_every=off"], indirect=True)
+def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
+    house, pid = House(small), upkeep_beside.pid_of(small)
+    house.do(User.store, DATA)
+    eventually(lambda: house.do(blocks_held) == 0)
+    assert record_of(small, "scrub") is None
+    done("up", small.directory, *ASYNC)
+    assert upkeep_beside.pid_of(small) == pid
+
+    upkeep_beside.stop(small)
+    assert not processes.arguments_of(pid)
+    (line,) = eventually(lambda: problems(small))
+    assert line.startswith("no gc has ended since")
+    with subprocess.Popen([*QUNFS, "upkeep", small.directory]) as by_hand:
+        try:
+            eventually(lambda: not problems(small))
+        finally:
+            by_hand.terminate()
+    assert by_hand.returncode == 0
+
+
+@pytest.mark.parametrize("small", ["gc_every=off,scrub_every=2s"], indirect=True)
+def test_a_lost_file_shows_in_the_check_and_the_metrics_until_it_is_removed(small: Cluster) -> None:
+    house = House(small)
+    house.do(User.write, b"precious", DATA)
+    house.do(User.empty_server, 0)
+    (line,) = eventually(lambda: [one for one in problems(small) if one.startswith("scrub failed")])
+    assert "/precious" in line
+    assert line.endswith(f"qunfs contents scrub {small.directory}")
+    page = address_in(small.directory / "log/upkeep.log")
+    eventually(lambda: 'task="scrub"} 1.0' in get(page)[1].partition("qunfs_upkeep_late")[0])
+    house.do(User.clear)
+    eventually(lambda: not problems(small))
+
+
+@pytest.mark.parametrize("small", ["gc_every=1d"], indirect=True)
+def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(small: Cluster, tmp_path: Path) -> None:
+    assert problems(small) == []
+    first, pid = record_of(small), upkeep_beside.pid_of(small)
+    done("down", small.directory)
+    assert not processes.arguments_of(pid)
+    done("up", small.directory, *ASYNC)
+    assert upkeep_run.look(small, "client-1", "gc") == first
+    assert not first.has_run
+
+    pid = upkeep_beside.pid_of(small)
+    eventually(lambda: str(small.run_directory) in dict(whereabouts.open_files(pid)).values())
+    processes.stop(small, [0])
+    shutil.rmtree(small.run_directory)
+    assert processes.wait_gone([pid], 120) == []
+
+
+def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
+    shared: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hosts, won = iter(range(9)), []
+    monkeypatch.setattr(records.socket, "gethostname", lambda: f"host{next(hosts)}")
+
+    async def claim(client: str) -> None:
+        async with open_registers(shared.cluster, client=client) as registers:
+            won.append((await records.claim(registers, "gc", client, DAY))[1])
+
+    async def both() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(claim, "client-1")
+            nursery.start_soon(claim, "client-2")
+
+    record_of(shared.cluster, put=Record(int(time.time()) - DAY - 1))
+    trio.run(both)
+    assert sorted(won) == [False, True]
+    trio.run(claim, "client-3")
+    now = time.time
+    monkeypatch.setattr(time, "time", lambda: now() + 181)
+    trio.run(claim, "client-3")
+    assert won[2:] == [False, True]
+
+
+def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(*_: object) -> None:
+        raise LocalError("too few block servers answer")
+
+    monkeypatch.setattr(upkeep_run, "collect", fail)
+    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
+    assert upkeep_run.look(house.cluster, "client-1", "gc").failures == 1
+    told = house.json("status", "--check", "--client", "client-2", "--timeout", 60, code=1)
+    assert told["problems"][0].startswith("gc failed: too few block servers answer; ")
+    house.text("contents gc", "--dry-run")
+    assert record_of(house.cluster).failures == 1
+    house.text("contents gc")
+    assert "last gc, " in house.text("status")
+    assert house.json("status", "--check", "--timeout", 60)["problems"] == []
+
+
+def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
+    shared: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(records, "may_keep", lambda client: client.name != "client-4")
+    fresh = Record(int(time.time()), has_run=True)
+    assert record_of(shared.cluster, put=fresh, client="client-4").due(DAY) < time.time()
+    assert record_of(shared.cluster, put=fresh._replace(since=1 << 60)).due(DAY) < time.time() + DAY + 2

@@ -1,0 +1,51 @@
+"""When jobs are due, and what status says of them."""
+
+import math
+import time
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cli.upkeep_health import complaints, jobs_on
+from qunfs.cluster.times import parse_times
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.schedule import Record
+
+DAY = 86400
+
+
+def test_a_period_counts_from_the_end_so_that_the_next_run_finds_marks_as_old() -> None:
+    assert Record(0).after(1000.0, 1500.5, "").due(DAY) == 1501 + DAY
+
+
+def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
+    record, pauses = Record(7), []
+    for _ in range(2000):
+        record = record.after(100.0, 200.0, "no")
+        pauses.append(record.due(DAY) - 200)
+    assert pauses[:3] == [400, 800, 1600]
+    assert pauses[-1] == DAY
+    assert record.since == 7
+    assert record.after(300.0, 301.0, "") == Record(301, 301, has_run=True, took_s=1)
+
+
+def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_started(tmp_path: Path) -> None:
+    made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), int(time.time())
+    assert not list(complaints(made, {"gc": Record(now - 2 * DAY), "scrub": Record(now - 20 * DAY)}))
+    silent = Record(now - 4 * DAY)
+    (line,) = complaints(made, {"gc": silent})
+    assert line.startswith("no gc has ended since")
+    assert line.endswith(f"qunfs upkeep {made.directory}")
+    assert not list(complaints(made, {"gc": silent}, up_s=60))
+    (line,) = complaints(made, {"gc": silent._replace(at=now, runner="process 1 on far")})
+    assert "process 1 on far is still at it" in line
+
+
+def test_only_periods_can_be_off(tmp_path: Path) -> None:
+    cluster.create(tmp_path / "c", b=0, contents="replicated", times=parse_times("gc_every=off"))
+    loaded = cluster.load(tmp_path / "c")
+    assert loaded.times.gc_every_s == math.inf
+    assert jobs_on(loaded) == ["scrub"]
+    with pytest.raises(LocalError, match="gc_grace must be"):
+        parse_times("gc_grace=off")
