@@ -97,5 +97,5 @@ class Inventory(Book):
         return self.number("SELECT count(DISTINCT name) FROM block")
 
     def hurt(self, most: int) -> list[int]:
-        """The files that lack something."""
+        """The files that lack something; with -1, all of them."""
         return [obj for (obj,) in self.rows(_HURT, most)]

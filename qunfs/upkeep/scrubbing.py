@@ -83,7 +83,7 @@ class Scrub:
                 self._survey.progress("blocks", seen + start, done.blocks)
             seen += len(page)
             self._survey.progress("blocks", seen, done.blocks)
-        hurt = inventory.hurt(FINDINGS_MAX)
+        hurt = await self._survey.hurt(FINDINGS_MAX)
         done.lost = sorted(zip(hurt, await self._survey.paths(hurt), strict=True), key=lambda file: file[1])
         return done
 

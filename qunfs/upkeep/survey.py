@@ -4,7 +4,7 @@ Files are found by their ids, in the replicas' own lists: a walk by names would 
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
@@ -67,6 +67,20 @@ class Survey:
         """Note all roots and what is below them.  A node that is gone or senseless leads nowhere, as for readers."""
         await self.find_files(self._note, settle)
         await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
+        await self._read_trees()
+
+    async def hurt(self, most: int) -> list[int]:
+        """The files that lack something even now.  Old versions may have been collected since their roots were read."""
+        with Inventory(self.holders.quorums.n) as present:
+            again = replace(self, inventory=present, progress=lambda *_: None)
+            present.note_listed(self.inventory.hurt(-1))
+            await again._read_files("listed", again._note)
+            await again._read_trees()
+            for name, depth in self.inventory.each("SELECT name, depth FROM lost"):
+                present.take_bad_node(name, depth)
+            return present.hurt(most)
+
+    async def _read_trees(self) -> None:
         done = 0
         for depth in tree.downwards(self.inventory.depth()):
             for names in self.inventory.names(READ_TOGETHER, depth):

@@ -79,6 +79,22 @@ def test_the_marks_of_a_collector_that_overtakes_are_not_due(house: House, monke
     assert house.do(User.read, b"late") == DATA
 
 
+def test_a_scrub_that_a_collector_overtakes_takes_no_file_for_lost(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    house.do(User.write, b"file", DATA)
+    find = Survey.find_blocks
+
+    async def overtaken(survey: Survey) -> None:
+        await find(survey)
+        monkeypatch.undo()
+        await trio.to_thread.run_sync(house.do, User.write, b"file", b"new")
+        assert await trio.to_thread.run_sync(house.do, deleted, 0)
+
+    monkeypatch.setattr(Survey, "find_blocks", overtaken)
+    assert house.json("contents scrub")["lost"] == []
+
+
 def test_a_slow_survey_does_not_count_as_grace(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     version, find, usage = house.do(User.store, DATA), Survey.find_blocks, BlockClient.usage
     house.do(deleted)
