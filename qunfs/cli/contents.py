@@ -51,8 +51,8 @@ app.command()(enable)
 def gc(
     directory: ClusterDirectory,
     grace: Annotated[
-        str | None, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 7d; gc_grace by default.")
-    ] = None,
+        str, typer.Option(metavar="TIME", help="How long garbage is kept: 90m, 7d.  A gc_grace replaces the default.")
+    ] = "24h",
     nobody_writes: Annotated[
         bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
     ] = False,
@@ -60,6 +60,8 @@ def gc(
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
+    *,
+    context: typer.Context,
 ) -> None:
     """Free the room of removed and overwritten contents.
 
@@ -76,11 +78,12 @@ def gc(
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_work import run_gc
 
-    if grace is not None and _seconds(grace) < SAFE_GRACE_S and not nobody_writes:
+    if _seconds(grace) < SAFE_GRACE_S and not nobody_writes:
         why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
         raise typer.BadParameter(why, param_hint="--grace")
     loaded, name = _replicated(directory, client, changes=True)
-    grace = loaded.times.text_of("gc_grace") if grace is None else grace
+    if (source := context.get_parameter_source("grace")) and source.name == "DEFAULT":
+        grace = loaded.times.changed().get("gc_grace", grace)
     seconds = _seconds(grace)
     done = run_gc(loaded, name, wait, seconds, dry_run)
     if as_json:

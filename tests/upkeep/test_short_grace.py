@@ -64,6 +64,11 @@ def test_a_commit_that_comes_after_its_blocks_were_collected_fails(hasty: House)
     assert hasty.do(User.read, b"slow") == b"old"
 
 
+def test_gc_by_hand_goes_by_the_clusters_grace(hasty: House) -> None:
+    assert hasty.json("contents gc", "--dry-run")["grace_s"] == GRACE_S
+    assert hasty.json("contents gc", "--dry-run", "--grace", "24h")["grace_s"] == 86400
+
+
 def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: House) -> None:
     """Contents come round again, so that blocks are stored anew while they are marked or being deleted."""
     over, counts = threading.Event(), []
