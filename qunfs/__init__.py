@@ -21,6 +21,7 @@ __all__ = [
     "MethodError",
     "ObjectType",
     "OperationRefused",
+    "OutcomeUnknown",
     "QunfsError",
     "Registers",
     "State",
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     from qunfs.driver.registers import Registers, Unsettled, open_registers
     from qunfs.objects.ids import ROOT
     from qunfs.own_types.object_type import MethodError, ObjectType, State
-    from qunfs.protocol.model.errors import OperationRefused, QunfsError
+    from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
     from qunfs.protocol.model.operation import Credentials
 else:  # type checkers would take any misspelt name for one that __getattr__ has
     _HOMES = {
@@ -53,6 +54,7 @@ else:  # type checkers would take any misspelt name for one that __getattr__ has
         "MethodError": "own_types.object_type.MethodError",
         "ObjectType": "own_types.object_type.ObjectType",
         "OperationRefused": "protocol.model.errors.OperationRefused",
+        "OutcomeUnknown": "protocol.model.errors.OutcomeUnknown",
         "QunfsError": "protocol.model.errors.QunfsError",
         "Registers": "driver.registers.Registers",
         "State": "own_types.object_type.State",

@@ -20,7 +20,7 @@ from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.object_type import MethodError, OwnMethod
 from qunfs.own_types.running import TOKEN_BYTES, Argument, Outcome, register
 from qunfs.own_types.values import encoded, packed, unpacked
-from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, Code, Operation, Registry
 from qunfs.protocol.model.packing import pack
@@ -123,6 +123,8 @@ class Client:
     async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> Outcome:
         try:
             return Outcome(*unpacked(await self._core.update(commit)))
+        except OutcomeUnknown:  # the object itself knows the token
+            return await self._commit(method, commit)
         except OperationRefused as error:
             if str(error).endswith(method.commit):  # fewer must know a method for its trial
                 raise _unknown(method) from error

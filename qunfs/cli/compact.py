@@ -65,11 +65,13 @@ def compact(
 async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """The outcome, as --json has it."""
     from qunfs.cli.chores import Chores
+    from qunfs.fsck.tidying import tidy
 
     loaded, chores = core.cluster, Chores(core, wait_s, show)
     await chores.look()
     before = replica_rows(loaded, chores.told)
     ended = 0
+    await tidy(core, core, loaded.quorums, show)
     await chores.rest()
     await chores.rewrite()
     await chores.look()

@@ -97,6 +97,20 @@ async def test_an_update_takes_effect_once_however_many_connect_under_its_name_b
         assert await client.call(contents, "retried") == {"items": ["once", *others]}
 
 
+async def test_an_update_that_the_protocol_has_forgotten_gets_its_result(cluster, monkeypatch):
+    async with qunfs.connect(cluster) as client:
+        update = client._core.update
+
+        async def forgotten(call):
+            monkeypatch.undo()
+            await update(call)
+            raise qunfs.OutcomeUnknown
+
+        monkeypatch.setattr(client._core, "update", forgotten)
+        assert await client.call(append, "forgotten", "once") == 1
+        assert await client.call(contents, "forgotten") == {"items": ["once"]}
+
+
 @pytest.mark.parametrize("answer", [Outcome(1, "TooSlow", is_open=True), Outcome(0, "unlike the trial"), None])
 async def test_an_update_that_may_take_effect_is_no_method_error(cluster, monkeypatch, answer):
     async with qunfs.connect(cluster) as client:

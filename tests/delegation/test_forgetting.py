@@ -17,6 +17,7 @@ from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica import duplicates
 from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
@@ -128,6 +129,18 @@ def test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows():
     late.set_timer(late.now())
     assert isinstance(late.end(ticket).error, OutcomeUnknown)
     assert late.end(late.begin(INCREMENT)).result == pack(40)
+
+
+def test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_horizon(monkeypatch):
+    monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
+    stage = Stage()
+    for _ in range(17):
+        twin = Actor(stage, 1)
+        twin.skew_s = 300
+        twin.end(twin.begin(INCREMENT))
+    newcomer = Actor(stage, 1)
+    assert newcomer.end(newcomer.begin(INCREMENT)).result == pack(18)
+    assert newcomer.counters["method"] == 2
 
 
 def test_programs_are_not_invited_to_repeat_it():

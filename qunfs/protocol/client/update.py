@@ -50,7 +50,7 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
     retries: _Retries | None = None  # most updates need none
     recalls: Recalls | None = None
     sent_ns = operation.since if call.sequence and not call.is_first_try else 0
-    live, closed = ids, NONE_GONE
+    live, closed, unanswered = ids, NONE_GONE, int(sent_ns != 0)
     while True:
         if closed:
             if call.home in closed:
@@ -77,10 +77,14 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
                 passes = context.passes.beside(recalls.passes)
                 operation = _operation(context, call, ids, types, operation.sequence, operation.since, passes)
                 continue
+            if outcome.code is Code.FORGOTTEN and _cannot_have_run(unanswered):
+                operation = _stamp(context, call, ids, types, operation.sequence, int.from_bytes(outcome.answer, "big"))
+                continue
             if outcome.code is not Code.GONE:
                 return _unless_void(_result(outcome))
             live = _without_removed(call, live, unpack_ids(outcome.answer))
             continue
+        unanswered += 1
         if phase.meets_tombstone():
             closed = yield from find_gone(context, live)
             if closed:
@@ -186,6 +190,11 @@ def _whom_to_ask(context: ClientContext, prepared: Prepared, home: int) -> int:
         if fewest < 0 or fetches < fewest:
             fewest, chosen = fetches, obj
     return chosen
+
+
+def _cannot_have_run(unanswered: int) -> bool:
+    """An attempt that a quorum has answered without effect has none anywhere; of any other nobody can tell."""
+    return unanswered == 0
 
 
 def _lacks_room(context: ClientContext, call: Call) -> bool:

@@ -49,7 +49,8 @@ class Code(IntEnum):
     GONE = 8
     """An update would change the removed objects in the answer; or an object of a query is buried at this replica."""
     FORGOTTEN = 9
-    """The home has dropped entries of its duplicate cache, and one of them may have been this update's."""
+    """The home has dropped entries of its duplicate cache, and one of them may have been this update's.  The answer is
+    the earliest ``since`` that it would take, in 8 bytes."""
 
 
 class MethodClass(IntEnum):

@@ -59,8 +59,9 @@ def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operati
         if last == operation.sequence:
             return Code.OK, entry[_HEAD_BYTES:]
         return (Code.STALE, b"") if last > operation.sequence else None
-    if operation.since // 1000 <= _horizon(home, _horizon_key(key, operation.lasting)):
-        return Code.FORGOTTEN, b""
+    horizon = _horizon(home, _horizon_key(key, operation.lasting))
+    if operation.since // 1000 <= horizon:
+        return Code.FORGOTTEN, _STAMP.pack((horizon + 1) * 1000)
     return None
 
 

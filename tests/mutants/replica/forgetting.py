@@ -2,7 +2,7 @@
 
 from qunfs.cli import litter as naming
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import group
+from qunfs.protocol.client import group, update
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.replica import duplicates, litter
 from qunfs.protocol.replica.litter import LitterLimit
@@ -57,6 +57,22 @@ def chains_are_soon_forgotten() -> None:
     duplicates.LASTING_US = duplicates.KEPT_US
 
 
+@mutant(
+    "a first attempt is not given up",
+    ONCE,
+    f"{OLD}::test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_horizon",
+)
+def first_attempts_are_forgotten() -> None:
+    """A machine whose clock is ahead makes new updates fail at another of the same name."""
+    returns(update._cannot_have_run, False)
+
+
+@mutant("a retry is", ONCE, f"{OLD}::test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows")
+def retries_pass_the_horizon() -> None:
+    """An update whose replies were lost runs twice."""
+    returns(update._cannot_have_run, True)
+
+
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
 def litter_without_limit() -> None:
     """Any client fills the disks with records that nobody can remove."""
@@ -100,7 +116,7 @@ def lost_races_are_litter() -> None:
 @mutant("4: the count outlives the process", LIMIT, f"{LITTER}::test_a_restart_gives_no_new_allowance")
 def restarts_forgive_litter() -> None:
     """Each start gives a litterer its allowance again."""
-    returns(litter._noted, {})
+    replace(litter._noted, lambda _store: {})
 
 
 @mutant("5: clients spare it", LIMIT, f"{LITTER}::test_a_correct_client_stops_grouping_creations_that_fail")
