@@ -12,7 +12,7 @@ from qunfs.protocol.model.classify import proven
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
+from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.protocol.replica.acceptance import based_on_head, prove_elsewhere
 from qunfs.protocol.replica.closing import Witnesses, due_before, is_closed, is_due
@@ -23,7 +23,7 @@ from qunfs.protocol.store.interface import StoreView
 PAGE: Final = 64
 """Objects asked about at once: a few milliseconds for each replica."""
 _LOOKED_AT: Final = 512
-"""Ids read from the store in one step."""
+"""Removed objects of which one step reads the time."""
 _PASSES: Final = 10
 """Passes through the removed objects within ``bury_after_s``."""
 _ALL_EVERY: Final = 24
@@ -120,10 +120,9 @@ class Burial:
             ended, more = self._store.ended(self._removed.after, _LOOKED_AT)
             return _page_of(self._removed, [(obj, time < before_ns) for obj, time in ended], more)
         if self._all.is_on and (self._all.is_hurried or now >= self._all_goes_on_at):
-            listed, more = self._store.histories(self._all.after, _LOOKED_AT)
-            page = _page_of(self._all, [(obj, wire != TOMBSTONE) for obj, wire in listed], more)
-            self._all_goes_on_at = now + _ALL_PAUSE_S * len(page) / PAGE
-            return page
+            listed, more = self._store.roll(self._all.after, PAGE)
+            self._all_goes_on_at = now + _ALL_PAUSE_S
+            return _page_of(self._all, [(one.obj, True) for one in listed], more)
         return ()
 
     def _ask(self, now: float) -> None:

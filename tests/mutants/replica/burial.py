@@ -100,7 +100,7 @@ def tombstones_are_erased() -> None:
 @mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not")
 def only_removed_objects_are_asked_about() -> None:
     """A server that has missed a removal keeps the file."""
-    returns(VersionStore.histories, ([], False), inside=Burial._next_page)
+    returns(VersionStore.roll, ([], False), inside=Burial._next_page)
 
 
 REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
