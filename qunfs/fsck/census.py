@@ -159,8 +159,8 @@ class Census:
         self.skipped: set[int] = set()
         """Those that answer, of whose lists parts were skipped."""
         self.litter = Litter(replicas, quorums)
-        self.on_absent: Callable[[int], None] | None = None
-        """Gets each id of the namespace of which more than can lie list a version without state."""
+        self.on_absent: Callable[[int, bool], None] | None = None
+        """Gets each id of the namespace that more than can lie list without state, and whether a quorum does."""
 
     @property
     def answering(self) -> list[int]:
@@ -229,7 +229,7 @@ class Census:
                 [server for server, one in listings.items() if not one.present and one.lt != ZERO_TIMESTAMP]
             )
             if self._quorums.exceeds_malevolent(absent):
-                self.on_absent(obj)
+                self.on_absent(obj, self._quorums.contains_quorum(absent))
         is_there = not self._is_unused(listings, heard) if self._everything else self._may_be_there(listings)
         is_there = is_there and is_valid(obj)
         if is_there and self._on_unsettled and not any(map(self._quorums.contains_quorum, by_version.values())):
@@ -254,8 +254,6 @@ class Census:
 
     def _compare(self, obj: int, newest: LogicalTimestamp, listings: dict[int, Listed], heard: Sequence[int]) -> None:
         preferred = 0
-        # who has missed a removal gets no later version, and buries the object with the others
-        is_removed = not any(listed.present for listed in listings.values() if listed.lt == newest)
         same: dict[bool, int] = {True: 0, False: 0}
         for server in heard:
             state, listed = self.states[server], listings.get(server)
@@ -269,7 +267,7 @@ class Census:
             else:
                 state.behind += 1
                 preferred = preferred or self.preferred(obj)
-                if preferred >> server & 1 and not is_removed:
+                if preferred >> server & 1:
                     self._note_due(obj, server)
         for present, mask in same.items():
             if mask and self._quorums.exceeds_malevolent(same[not present]):

@@ -1,4 +1,8 @@
-"""Objects that an earlier release has removed.  Their last version is not final, so replicas cannot bury them."""
+"""Removed objects that replicas cannot bury by themselves.
+
+What an earlier release has removed has no final version.  And if a replica that took part in a removal is down, another
+has to hear of that removal first.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -8,6 +12,7 @@ import trio
 
 from qunfs.fsck.census import Census
 from qunfs.fsck.histories import Replicas
+from qunfs.fsck.lagging import refresh
 from qunfs.fsck.walk import SUPERUSER, replies
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects.ids import type_of
@@ -23,10 +28,17 @@ _AT_ONCE: Final = 16
 async def end_removed(
     core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]
 ) -> int:
-    """Give all such objects a final version; how many there were.  Raises LocalError when too few replicas answer."""
+    """See to all such objects; how many got a final version.  Raises LocalError when too few replicas answer."""
     absent: list[int] = []
+    missed: list[int] = []
+
+    def note(obj: int, is_at_quorum: bool) -> None:
+        absent.append(obj)
+        if not is_at_quorum:
+            missed.append(obj)
+
     census = Census(replicas, quorums, on_progress)
-    census.on_absent = absent.append
+    census.on_absent = note
     await census.take(lambda _present: None)
     ended = 0
     at_once = trio.CapacityLimiter(_AT_ONCE)
@@ -47,4 +59,5 @@ async def end_removed(
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
+    await refresh(core, missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
     return ended

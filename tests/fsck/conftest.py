@@ -52,7 +52,7 @@ class AllAlike:
         assert timeout_s > 0
         if isinstance(question, Query):
             head = method(self.heads.get(server, VERSION), question.items[0].objects, (ZERO_TIMESTAMP,))
-            result = SimpleNamespace(histories=[Shown(ReplicaHistory((head,)), b"")])
+            result = SimpleNamespace(code=Code.OK, histories=[Shown(ReplicaHistory((head,)), b"")])
             return QueryReply(tuple([result] * len(question.items)) if self.heads else ())
         if isinstance(question, StatusQuery):
             stage = {"stage": "learning"} if server in self.learning else {}

@@ -164,6 +164,14 @@ def test_nothing_builds_on_a_final_version(yard) -> None:
         yard.update(call(VOID, (FILE,), None))
 
 
+def test_a_replica_that_missed_a_removal_takes_it_from_an_update_without_effect(yard) -> None:
+    yard.remove()
+    yard.send(yard.request(call("fsck.refresh", (FILE,), None)), ALL)
+    yard.down = {0}
+    yard.sweep([*ALL, *ALL])
+    assert yard.buried() == [1, 2, 3, 4, 5]
+
+
 def test_leaving_out_a_live_object_changes_nothing(yard) -> None:
     """Its name would be dropped, as that of a missing object."""
     unbinding = call("fsck.unbind", (ROOT, FILE), (ROOT, b"f", FILE, 0, b""))

@@ -2,12 +2,14 @@
 
 from collections.abc import Mapping
 
+from qunfs.protocol.model.classify import Setup
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import TOMBSTONE, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.removal import removed_at
+from qunfs.protocol.replica.acceptance import prove_elsewhere
 from qunfs.protocol.store.interface import StoreView
 
 
@@ -29,6 +31,18 @@ def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
         return history.base.src == history.head.src and is_due(store, obj, history, before_ns)
     except ObjectDamaged:
         return False
+
+
+def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> None:
+    """A current METHOD has had no effect: the final versions that it ran on become bases, as if it had built on them.
+
+    No later update brings them to a replica that has missed them.
+    """
+    for place, obj in enumerate(made.candidate.objects):
+        record = made.follows[place]
+        if own[place].head.src != record.src and removed_at(store.open(obj, record.src)) is not None:
+            store.set_history(obj, ReplicaHistory((record,)))
+            prove_elsewhere(store, (obj,), record)
 
 
 class Witnesses:

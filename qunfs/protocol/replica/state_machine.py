@@ -84,7 +84,7 @@ from qunfs.protocol.replica.admission import (
     refusal,
 )
 from qunfs.protocol.replica.burial import Burial
-from qunfs.protocol.replica.closing import due_before
+from qunfs.protocol.replica.closing import due_before, take_missed_removals
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
@@ -528,6 +528,7 @@ class Replica:
         run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
+            take_missed_removals(self.store, made, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
         if not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)

@@ -30,6 +30,16 @@ def final_versions_are_built_on() -> None:
     wrap(execution.Overlay.get, blind, inside=execution.run_update)
 
 
+@mutant(
+    "a missed final version becomes the base",
+    DEAD,
+    f"{RULES}::test_a_replica_that_missed_a_removal_takes_it_from_an_update_without_effect",
+)
+def missed_removals_stay_missed() -> None:
+    """A replica that was down believes a removed file to be there."""
+    returns(closing.take_missed_removals, None)
+
+
 @mutant("what is left out has no effect", DEAD, f"{RULES}::test_leaving_out_a_live_object_changes_nothing")
 def left_out_objects_take_part() -> None:
     """A method runs on a live object as if it were removed."""

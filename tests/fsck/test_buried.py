@@ -1,0 +1,91 @@
+"""Checks, collections and rebuilds among removed and buried objects."""
+
+import pytest
+
+from qunfs.fsck.ending import end_removed
+from qunfs.fsck.findings import Kind
+from qunfs.fsck.walk import SUPERUSER
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects import invocation
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import TOMBSTONE
+from tests.fsck import yard as yards
+
+
+@pytest.fixture
+def yard(monkeypatch, autojump_clock):
+    monkeypatch.setattr(yards, "_SECONDS_MAX", 20_000)
+    return yards.Yard()
+
+
+async def removed(yard, name: bytes) -> int:
+    obj = await yard.create(name)
+    assert (await yard.service.remove(SUPERUSER, ROOT, name)).status is nfsstat3.NFS3_OK
+    return obj
+
+
+def bury(yard) -> None:
+    yard.now += DEFAULT_LIMITS.bury_after_s + 1
+    for _ in range(2):
+        for server in set(yard.replicas) - set(yard.down):
+            yard.replicas[server].hurry()
+        yard._wait(8.0)
+
+
+def tombstones(yard, obj: int) -> int:
+    return sum((obj, TOMBSTONE) in store.histories(obj - 1, 1)[0] for store in yard.stores.values())
+
+
+async def end(yard) -> int:
+    return await end_removed(yard, yard, yard.quorums, lambda _: None)
+
+
+@pytest.mark.pure
+async def test_what_an_earlier_release_has_removed_is_ended_and_then_buried(yard, monkeypatch):
+    live, new = await yard.create(b"live"), await removed(yard, b"new")
+    with monkeypatch.context() as earlier:
+        earlier.setattr(invocation, "make_final", lambda *_: None)
+        old = await removed(yard, b"old")
+    assert (await end(yard), await end(yard)) == (1, 0)
+    bury(yard)
+    assert [tombstones(yard, obj) for obj in (live, new, old)] == [0, 5, 6]
+
+
+async def test_another_replica_stands_in_for_one_that_is_down(yard):
+    obj = await removed(yard, b"f")
+    yard.down = {obj % 6}
+    bury(yard)
+    assert tombstones(yard, obj) == 0
+    await end(yard)
+    bury(yard)
+    assert tombstones(yard, obj) == 5
+
+
+async def test_a_replica_that_still_lists_a_buried_file_troubles_nobody(yard):
+    live, obj = await yard.create(b"live"), await yard.create(b"f")
+    stale = obj % 6
+    yard.down = {stale}
+    await yard.service.remove(SUPERUSER, ROOT, b"f")
+    bury(yard)
+    yard.down = set()
+    assert tombstones(yard, obj) == 5
+    for server in sorted(set(range(6)) - {stale}):
+        assert await yard.rebuild(server) == {}
+    assert tombstones(yard, obj) == 5
+    report = await yard.fsck()
+    assert (report.faults, report.unseen, report.litter, report.files) == ([], 0, {}, 1)
+    assert await yard.survey(settle=True) == ({live: b""}, {})
+
+
+@pytest.mark.parametrize("is_buried", [False, True])
+async def test_a_name_of_a_removed_file_is_taken_away(yard, is_buried):
+    """A link count that is too low lets a file go while it has a name."""
+    obj = await yard.create(b"f")
+    ctime = (await yard.service.link(SUPERUSER, obj, ROOT, b"g")).file_attributes.ctime
+    assert (await yard.service._update(SUPERUSER, "fsck.relink", (obj,), (ctime, 1), home=obj)).ok
+    await yard.service.remove(SUPERUSER, ROOT, b"f")
+    if is_buried:
+        bury(yard)
+    assert [fault.kind for fault in (await yard.fsck(repair=True)).faults] == [Kind.DANGLING]
+    assert (await yard.fsck()).faults == []
