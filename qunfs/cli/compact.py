@@ -65,13 +65,15 @@ def compact(
 async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """The outcome, as --json has it."""
     from qunfs.cli.chores import Chores
+    from qunfs.fsck.ending import end_removed
     from qunfs.fsck.tidying import tidy
 
     loaded, chores = core.cluster, Chores(core, wait_s, show)
     await chores.look()
     before = replica_rows(loaded, chores.told)
-    ended = 0
+    ended = await end_removed(core, core, loaded.quorums, show)
     await tidy(core, core, loaded.quorums, show)
+    await chores.bury()
     await chores.rest()
     await chores.rewrite()
     await chores.look()

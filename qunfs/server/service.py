@@ -245,6 +245,8 @@ class Service:
             self.compaction.ask()
         elif chore is Chore.REST:
             self.sweep.hurry()
+        elif chore is Chore.BURY:
+            self._replica.hurry()
 
     # ---- another cluster.toml
 

@@ -3,6 +3,7 @@
 import json
 import os
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from qunfs.cli.asking import ask
 from qunfs.cluster import Cluster, Times, changing
 from tests.store.disks import disk
 from tests.support.clusters import ASYNC, running, status
-from tests.support.programs import done, qunfs, said
+from tests.support.programs import done, eventually, qunfs, said
 from tests.watching.tools import fits
 
 FILES, KEPT = 300, 20
@@ -21,11 +22,11 @@ BALLAST = 60_000
 """Bytes of each file's extended attribute."""
 
 
-def fill_and_thin(place: Path) -> None:
-    for number in range(FILES):
+def fill_and_thin(place: Path, files: int = FILES) -> None:
+    for number in range(files):
         (place / str(number)).write_text(str(number))
         os.setxattr(place / str(number), "user.ballast", os.urandom(BALLAST))
-    for number in range(KEPT, FILES):
+    for number in range(KEPT, files):
         (place / str(number)).unlink()
 
 
@@ -45,11 +46,12 @@ def mountpoint(tmp_path: Path) -> Iterator[Path]:
     qunfs("umount", tmp_path / "m", "-z")
 
 
-@pytest.mark.parametrize("b", [0])
+@pytest.mark.parametrize("b", [0, 1])
 def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
     with running(tmp_path / "c", b=b, times=Times(bury_after_s=1)) as made:
         done("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint)
+        time.sleep(1)
         before, pids = [on_disk(made, s) for s in range(made.n)], [one["pid"] for one in ask(made, None)]
         is_over, written = threading.Event(), []
 
@@ -69,8 +71,10 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
         assert [one["pid"] for one in ask(made, None)] == pids
         for server, row in enumerate(outcome["replicas"]):
             assert row["left"] is None
+            assert row["dead_objects"] == 0
             assert row["bytes_freed"] > FILES * BALLAST / 3
             assert on_disk(made, server) < before[server] - FILES * BALLAST / 3
+        assert sum(row["tombstones"] for row in outcome["replicas"]) >= (FILES - KEPT) * made.quorums.q
         assert outcome["bytes_freed"] == sum(row["bytes_freed"] for row in outcome["replicas"])
 
         done("umount", mountpoint)
@@ -81,6 +85,26 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
         assert is_whole(mountpoint)
         assert written
         assert set(written) < {path.name for path in mountpoint.iterdir()}
+        done("umount", mountpoint)
+
+
+def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mountpoint):
+    """And then it is buried, and the room given back, without anybody asking."""
+    with running(tmp_path / "c", b=0) as made:
+        done("mount", made.directory, mountpoint)
+        fill_and_thin(mountpoint, 2 * FILES)
+        text = done("compact", made.directory)
+        assert f"still to be buried: up to {2 * FILES - KEPT} removed objects" in text
+        assert "each waits for 1h" in text
+        assert fits(text)
+
+        path = made.directory / "cluster.toml"
+        path.write_text(f'version = 2\n{path.read_text()}[times]\nrest_after = "1s"\nbury_after = "1s"\n')
+        done("reload", made.directory)
+        (told,) = eventually(lambda: ask(made, None), lambda told: told[0]["rewrites"] > 1)
+        assert (told["tombstones"], told["dead_objects"]) == (2 * FILES - KEPT, 0)
+        assert told["bytes_on_disk"] < 16 << 20
+        assert is_whole(mountpoint)
         done("umount", mountpoint)
 
 

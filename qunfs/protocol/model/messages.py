@@ -141,7 +141,7 @@ class StatusQuery:
 
     def pack(self, number: int) -> bytes:
         """The payload."""
-        return _pack(Type.STATUS, number, (int(self.chore),) if self.chore else ())
+        return _pack(Type.STATUS, number, () if self.chore is Chore.NONE else (int(self.chore),))
 
 
 class Vouch(NamedTuple):

@@ -377,7 +377,7 @@ class Replica:
 
     def _take_chore(self, origin: Origin, chore: Chore, now: float) -> dict[str, Any]:
         """What the reply says of it; nothing unless it is heeded."""
-        if not chore or self.on_chore is None or not may_hurry(self._rights_of(origin)):
+        if chore is Chore.NONE or self.on_chore is None or not may_hurry(self._rights_of(origin)):
             return {}
         if not self._chore_rate.allows(0, int(chore), now):  # all clients together
             return {}
