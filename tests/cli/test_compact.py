@@ -98,12 +98,12 @@ def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mou
         assert "each waits for 1h" in text
         assert fits(text)
 
-        path = made.directory / "cluster.toml"
+        before, path = ask(made, None)[0]["bytes_on_disk"], made.directory / "cluster.toml"
         path.write_text(f'version = 2\n{path.read_text()}[times]\nrest_after = "1s"\nbury_after = "1s"\n')
         done("reload", made.directory)
         (told,) = eventually(lambda: ask(made, None), lambda told: told[0]["rewrites"] > 1)
         assert (told["tombstones"], told["dead_objects"]) == (2 * FILES - KEPT, 0)
-        assert told["bytes_on_disk"] < 16 << 20
+        assert told["bytes_on_disk"] < before - (2 * FILES - KEPT) * BALLAST * 3 / 4
         assert is_whole(mountpoint)
         done("umount", mountpoint)
 
