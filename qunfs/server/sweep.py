@@ -11,7 +11,9 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.server.store import ReplicaStore
 
 SLICE_S: Final = 0.003
-"""How long requests wait for the sweep, but for its last object and a checkpoint."""
+"""How long requests wait for a slice, but for its last object."""
+_LATE_SLICE_S: Final = 0.008
+"""When a pass is overdue, a slice takes as long as the requests before it, up to this."""
 HURRIED_IDLE_S: Final = 1.0
 """A hurried pass spares only what has changed within this time."""
 _PASSES_PER_REST: Final = 4
@@ -39,7 +41,7 @@ class Sweep:
         self._after: int | None = None
         """The last id that the pass has dealt with; None between passes."""
         self._seen = self._awake = 0
-        self._slice_s_max = 0.0
+        self._slice_s_max = self._ended = 0.0
 
     def hurry(self) -> None:
         """Begin a pass that does not pause, and rests all that is unchanged for a second."""
@@ -51,17 +53,18 @@ class Sweep:
         self.due = now + _STEP_S_MAX
         if not has_room:
             return
-        if self._store.has_leftovers():
+        if self._needs_checkpoint():
             self._store.checkpoint()
         elif now >= self._next_slice():
             if self._after is None:
                 self._begin(now)
             else:
-                self._slice(self._after, now + SLICE_S)
-        end = time.monotonic()
+                is_late = not self.is_hurried and now > self._began + self._pass_s()
+                self._slice(self._after, now + max(SLICE_S, min(now - self._ended, _LATE_SLICE_S) if is_late else 0))
+        end = self._ended = time.monotonic()
         self._slice_s_max = max(self._slice_s_max, end - now)
         earliest = end if self.is_hurried else end + (end - now)  # requests get at least half of the time
-        self.due = max(earliest, end if self._store.has_leftovers() else min(self.due, self._next_slice()))
+        self.due = max(earliest, end if self._needs_checkpoint() else min(self.due, self._next_slice()))
 
     def status(self) -> dict[str, Any]:
         """How far it is, and the longest that it or a checkpoint has kept requests waiting."""
@@ -74,14 +77,19 @@ class Sweep:
             "checkpoint_s_max": self._store.checkpoint_s_max,
         }
 
+    def _needs_checkpoint(self) -> bool:
+        return self._store.has_leftovers() or self._store.about_to_rest() >= _RESTED_MAX
+
+    def _pass_s(self) -> float:
+        return max(_PASS_S_MIN, self.limits.rest_after_s / _PASSES_PER_REST)
+
     def _part(self) -> float:
         return min(1.0, self._seen / max(1, self._awake))
 
     def _next_slice(self) -> float:
         if self.is_hurried:
             return 0.0 if self._after is None else self._began + HURRIED_IDLE_S
-        pass_s = max(_PASS_S_MIN, self.limits.rest_after_s / _PASSES_PER_REST)
-        return self._began + pass_s * (1.0 if self._after is None else self._part())
+        return self._began + self._pass_s() * (1.0 if self._after is None else self._part())
 
     def _begin(self, now: float) -> None:
         self._store.flush()  # only what is written says how long it has been idle
@@ -101,15 +109,14 @@ class Sweep:
                 self._seen += 1
                 if not before_ms < written_ms <= now_ms:  # a clock that was wrong keeps nothing awake
                     store.rest_soon(obj)
-                    if time.monotonic() >= end:
+                    if time.monotonic() >= end or store.about_to_rest() >= _RESTED_MAX:
                         last = obj
                         break
             is_over = last is None
             after = after if last is None else last
         self._after = None if is_over else after
-        # to be read takes an object off those that are about to rest
-        if store.about_to_rest() >= (1 if is_over or self.is_hurried else _RESTED_MAX):
-            store.checkpoint()
         if is_over:
+            if store.about_to_rest():
+                store.checkpoint()
             self.passes += 1
             self.is_hurried = False

@@ -1,5 +1,6 @@
 """Objects at rest, tombstones, the list of final objects and the census, wherever the rows lie and across crashes."""
 
+import gc
 import os
 from dataclasses import replace
 
@@ -12,6 +13,7 @@ from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.store.forgetting import BYTES_PER_KEPT
 from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import timestamp
 
@@ -269,3 +271,23 @@ def test_an_answer_that_ends_a_new_value_is_not_stored_again() -> None:
     for _ in range(3):
         change(store, A, {b"any key": os.urandom(5009)})
         assert store.answer(A, lt) == answer
+
+
+def test_what_leaves_the_cache_is_freed_without_a_search_for_garbage() -> None:
+    store = VersionStore(MemoryRows(), {}, cached_versions=30)
+    gc.collect()
+    before = sum(isinstance(thing, Version) for thing in gc.get_objects())
+    gc.disable()
+    try:
+        for obj in range(1, 200):
+            for _ in range(obj % 5 + 1):
+                change(store, obj, {b"a": b"1"})
+            store.commit()
+            if obj % 3 == 0:
+                store.bury(obj)
+            elif obj % 7 == 0:
+                store.rest([obj])
+        store.checkpoint()
+        assert sum(isinstance(thing, Version) for thing in gc.get_objects()) - before <= 30
+    finally:
+        gc.enable()

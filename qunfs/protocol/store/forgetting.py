@@ -219,8 +219,7 @@ class Forgetting(Holdings):
             for prefix in (known.prefix, *[ground.prefix for ground in known.apart]):
                 self._areas.give_up(prefix)
         self._areas.give_up_all(obj, self._rows.get(grounds_key(obj)))
-        self._evict(obj)
-        self._dirty.pop(obj, None)
+        self._discard(obj)
         self._unmade.pop(obj, None)
         self._rested.pop(obj, None)
         self.damaged.discard(obj)

@@ -136,6 +136,15 @@ class Holdings:
         if known is not None:
             del self._eviction_queue[obj]
             self._cached -= len(known.tree.held) + known.ballast
+            if not known.dirty:
+                known.tree.dissolve()
+
+    def _discard(self, obj: int) -> None:
+        """Let go of an object with all that waits of it."""
+        self._evict(obj)
+        known = self._dirty.pop(obj, None)
+        if known is not None:
+            known.tree.dissolve()
 
     def _mark_dirty(self, known: HeldObject) -> None:
         known.dirty = True
@@ -146,8 +155,7 @@ class Holdings:
 
     def _damage(self, obj: int) -> ObjectDamaged:
         """Take an object out of use for good, with all that was to be written: it might come back older than it was."""
-        self._evict(obj)
-        self._dirty.pop(obj, None)
+        self._discard(obj)
         self.damaged.add(obj)
         self._unmarked.append(obj)
         return ObjectDamaged(obj)

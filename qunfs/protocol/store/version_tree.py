@@ -185,6 +185,11 @@ class VersionTree:
         del self.versions[version.lt]
         del self.held[bisect_left(self.held, version.lt)]
 
+    def dissolve(self) -> None:
+        """It is of no use any more: without cycles it is freed at once, and not by a long search for garbage."""
+        for version in self.versions.values():
+            version.children = ()
+
     def _detach(self, version: Version) -> None:
         if version.parent is not None:
             version.parent.children = tuple([child for child in version.parent.children if child is not version])

@@ -512,7 +512,10 @@ class VersionStore(Forgetting):
             self._all_plain = False
         written = stamp(self.time_ms)
         for obj in sorted(dirty):
-            dirty[obj].take_rows(headers, states, records, written)
+            known = dirty[obj]
+            known.take_rows(headers, states, records, written)
+            if obj not in self._known:
+                known.tree.dissolve()
         for rows in (*self._buried.values(), *self._rested.values()):
             records += rows
         self._buried, self._rested = {}, {}
