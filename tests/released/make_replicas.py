@@ -21,7 +21,7 @@ from qunfs.protocol.messages import Status
 from qunfs.server.disk_rows import DiskRows
 from tests.protocol import scripted
 
-BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, FRESH = range(60, 68)
+BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, FRESH, BURIED, BURIED_LAST = range(60, 70)
 OBJECTS = (BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED)
 EVERYBODY, MOST = range(6), range(4)
 
@@ -90,9 +90,17 @@ def make(directory: Path, killed: bool) -> None:
     def between() -> None:
         for store in replicas.stores.values():
             store.checkpoint()
+            if hasattr(store, "bury"):  # since the third format
+                store.bury(BURIED)
+                store.rest(OBJECTS)
 
     work(replicas, between)
     for server, store in replicas.stores.items():
+        if hasattr(store, "bury"):
+            if not killed:
+                store.rest(OBJECTS[1:])
+            store.bury(BURIED_LAST)
+            store.commit()
         (directory / str(server) / "read").write_bytes(read(store))
         if not killed:
             store.checkpoint()

@@ -10,6 +10,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, Kind, parse_candidate_untrusted
+from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
@@ -39,7 +40,9 @@ def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return unpacked("4934f9b", tmp_path_factory.mktemp("released"))
 
 
-@pytest.fixture(params=["4934f9b-closed", "4934f9b-killed", "5e42ce1-closed", "5e42ce1-killed"])
+@pytest.fixture(
+    params=[f"{commit}-{kind}" for commit in ("4934f9b", "5e42ce1", "7a868a8") for kind in ("closed", "killed")]
+)
 def replicas(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     commit, _, kind = request.param.partition("-")
     return unpacked(commit, tmp_path / commit) / kind
@@ -138,17 +141,25 @@ def newest_established(replicas: Path, obj: int) -> list[bytes]:
     return [value for key, value in version[0] if key.startswith(b"e")]
 
 
-@pytest.mark.parametrize("server", [0, 4])
-def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path, server: int) -> None:
+def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
+    server = 4  # which has never had some of the versions that were copied
     store = open_store(replicas / str(server) / "data", {}, "async")
     awake = [obj for obj, _ in store.awake(0, 99)[0]]
-    assert store.census()["live_objects"] == len(awake) == len(OBJECTS)
+    assert store.census()["live_objects"] == len(awake) + store.census()["resting_objects"] == len(OBJECTS)
     store.rest(awake)
     store.close()
     rows = DiskRows(replicas / str(server) / "data", "async")
-    assert [key[:1] for key, _ in rows.scan(b"o")] == [b"q"] * len(OBJECTS)
+    assert [key[:1] for key, _ in rows.scan(b"o", b"z")] == [b"q"] * len(OBJECTS)
     check(VersionStore(rows, {}), read(replicas / str(server)), at_rest=True)
     rows.close()
+
+
+@pytest.mark.parametrize("kind", ["closed", "killed"])
+def test_tombstones_stay(tmp_path: Path, kind: str) -> None:
+    store = open_store(unpacked("7a868a8", tmp_path) / kind / "0" / "data", {}, "async")
+    assert store.histories(NEW, 9) == ([(NEW + 1, TOMBSTONE), (NEW + 2, TOMBSTONE)], False)
+    assert (store.census()["tombstones"], store.census()["resting_objects"] > 0) == (2, kind == "closed")
+    store.close()
 
 
 def test_an_older_log_may_build_on_more_bytes_of_old_versions_than_are_kept_now() -> None:

@@ -1,0 +1,51 @@
+"""The file systems that 51d6617 has left, with logs that their databases lack, shrink by the sweep and lose nothing."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.objects.genesis import genesis_rows
+from qunfs.server import sweep as sweep_module
+from qunfs.server.disk_rows import DiskRows
+from qunfs.server.store import open_store
+from qunfs.server.sweep import Sweep
+
+pytestmark = pytest.mark.pure
+
+
+def needed(store):
+    """Every history with the states of its records, and the list of objects."""
+    listed = store.roll(0, 10_000)[0]
+    histories = {entry.obj: store.history(entry.obj) for entry in listed}
+    states = [list(store.open(obj, r.src).scan()) for obj, h in histories.items() for r in (h.base, h.head)]
+    return listed, histories, states
+
+
+@pytest.mark.parametrize("kind", ["local", "replicated"])
+def test_a_killed_replica_opens_whole_and_shrinks(tmp_path, monkeypatch, kind) -> None:
+    archive = Path(__file__).with_name("clusters-51d6617.tar.xz")
+    subprocess.run(["tar", "-xpof", archive, "-C", tmp_path, f"{kind}/cluster"], check=True)
+    old = cluster.load(tmp_path / kind / "cluster")
+    genesis = genesis_rows(old.genesis.uid, old.genesis.gid, old.genesis.mode, old.genesis.time_ns)
+    rows = DiskRows(old.data_directory(1), "sync")
+    assert rows.get(b"m").startswith(b"qunfs 4 ")
+    assert rows.recovered()
+    rows.close()
+
+    store = open_store(old.data_directory(1), genesis)
+    before, size = needed(store), sum(len(key) + len(value) for key, value in store.disk.scan(b""))
+    monkeypatch.setattr(sweep_module, "HURRIED_IDLE_S", 0.0)
+    sweep = Sweep(store)
+    sweep.hurry()
+    while sweep.is_hurried:
+        sweep.step(has_room=True)
+    store.close(clean=False)
+
+    store = open_store(old.data_directory(1), genesis)
+    census = store.census()
+    assert needed(store) == before
+    assert census["live_objects"] == census["resting_objects"] == len(before[0]) > 20
+    assert sum(len(key) + len(value) for key, value in store.disk.scan(b"")) < size / 2
+    store.close()
