@@ -93,6 +93,32 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
     return made
 
 
+def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_label: str) -> "Figure":
+    """Under each title, small plots over the same time.  Lines with the same label look alike."""
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    labels = list(dict.fromkeys(line.label for _, panels in columns for lines in panels.values() for line in lines))
+    rows, legend = len(columns[0][1]), {}
+    with matplotlib.rc_context(_RC):
+        made = Figure(figsize=(1.5 + 4.5 * len(columns), 0.8 + 1.6 * rows), layout="constrained")
+        grid = made.subplots(rows, len(columns), sharex="col", squeeze=False)
+        for column, (title, panels) in zip(grid.T, columns, strict=True):
+            column[0].set_title(title, fontsize=10)
+            column[-1].set_xlabel(x_label)
+            for axes, (name, lines) in zip(column, panels.items(), strict=True):
+                for line in lines:
+                    place = labels.index(line.label)
+                    color, dashes = _COLORS[place % len(_COLORS)], _STYLES[place % len(_STYLES)][1]
+                    (legend[line.label],) = axes.plot(line.x, line.y, color=color, linestyle=dashes, linewidth=1)
+                highest = max((y for line in lines for y in line.y), default=0.0)
+                axes.set(ylabel=name, xlim=(0, None), ylim=(0, 1.1 * highest or 1))
+                axes.spines[["top", "right"]].set_visible(False)
+        legend.pop("", None)
+        made.legend(legend.values(), legend.keys(), loc="outside lower center", ncols=4, frameon=False)
+    return made
+
+
 def lines_plot(
     lines: Iterable[Line], title: str, x_label: str, y_label: str, *, log_x: bool = False, log_y: bool = False
 ) -> "Figure | None":

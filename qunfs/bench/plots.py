@@ -8,6 +8,7 @@ from qunfs.bench import paper
 from qunfs.bench.contents.plot import contents
 from qunfs.bench.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
 from qunfs.bench.nfs_server.plot import nfs_server
+from qunfs.bench.soak.plot import soak
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -322,6 +323,7 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "work": real_work,
     "creates": creates,
     "contents": contents,
+    "soak": soak,
     "sync": sync,
     "registers": registers,
     "scale-names": scale("names", "names in a directory"),

@@ -2,7 +2,7 @@
 
 import contextlib
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any, Final
 
 import trio
@@ -56,6 +56,10 @@ class Replicas:
             raise LocalError(f"the replicas have not answered a query after {self.answer_seconds_max:.0f} s")
 
         return trio.from_thread.run(ask, trio_token=self._token)
+
+    def run(self, work: Callable[[QuClient], Awaitable[None]]) -> None:
+        """Do something with the client, while this thread can be interrupted."""
+        trio.from_thread.run(work, self._core, trio_token=self._token)
 
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:

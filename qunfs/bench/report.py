@@ -75,6 +75,10 @@ def _section(document: Figures) -> str:
     rows = [{**one, **part} for one in results for part in one.get("parts", [])]
     if rows:
         blocks.append(_table(rows, {"contention": _CONTENTION, "work": _STEP}.get(workload, _PART)))
+    blocks += [_table(one["drift"], _DRIFT) for one in results if one.get("drift")]
+    blocks += [
+        _table(one["room"], (("what", at("what")), ("figure", at("figure")))) for one in results if "room" in one
+    ]
     if document.get("left_out"):
         levels = ", ".join(f"b={b}" for b in document["left_out"])
         blocks.append(f"<p class='small'>For want of time only counters were measured at {levels}.</p>")
@@ -173,6 +177,12 @@ _RESULT: Final = (
     ("foreign CPU", at("foreign_cpu")),
 )
 _PART: Final = (*((name, at(name)) for name in ("b", "size", "operation", "type", "objects")), *_COSTS)
+_DRIFT: Final = (
+    ("what", at("what")),
+    ("second sixth", at("second")),
+    ("last sixth", at("last")),
+    ("ratio", at("ratio")),
+)
 _CONTENTION: Final = (
     ("operation", at("operation")),
     ("contending", at("contending_clients")),

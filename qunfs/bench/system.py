@@ -21,6 +21,7 @@ from typing import Final, NoReturn
 
 from qunfs import cluster, mounts, processes
 from qunfs.cluster import Cluster
+from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
@@ -131,6 +132,7 @@ def temporary_replicas(
     arguments: Sequence[str] = (),
     amend: Callable[[Cluster], Cluster] = _as_it_is,
     contents: str = "local",
+    times: Times = DEFAULT_TIMES,
 ) -> Iterator[System]:
     """The same without a mount; ``module`` runs each replica, with ``arguments`` besides the durability.
 
@@ -141,7 +143,7 @@ def temporary_replicas(
         mountpoint.mkdir()
         scratch.mkdir()
         on_step("making keys and certificates")
-        made = amend(cluster.create(directory / "cluster", b=b, clients=clients, contents=contents))
+        made = amend(cluster.create(directory / "cluster", b=b, clients=clients, contents=contents, times=times))
         on_step(f"starting the replicas, {made.n} of them")
         system = System(directory, made, mountpoint, scratch, durability)
         processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=module)
@@ -172,14 +174,18 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a system whose replicas run.  Raises LocalError with the reason when that fails."""
-    command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(system.cluster.directory), str(system.mountpoint)]
-    command += ["-o", options] if options else []
-    command += ["--client", client] if client else []
+    words = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
+    run_command(system, "mount", str(system.mountpoint), *words)
+
+
+def run_command(system: System, name: str, *words: str) -> None:
+    """One of ours, on the system's cluster.  Raises LocalError with the reason when it fails."""
+    command = [sys.executable, "-m", "qunfs.cli.main", name, str(system.cluster.directory), *words]
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )
     if done.returncode != 0:
-        said = done.stderr.strip().splitlines() or [f"mount ended with {done.returncode}"]
+        said = done.stderr.strip().splitlines() or [f"{name} ended with {done.returncode}"]
         raise LocalError(said[-1].removeprefix("qunfs: "))
 
 

@@ -18,3 +18,11 @@ def record(workload: str, b: int | None = 1, ops_per_s: float = 100.0, **more: A
 
 def part(operation: str, **more: Any) -> dict[str, Any]:
     return {**record("part"), "operation": operation, **more}
+
+
+def sample(operations: int, memory_mb: float, disk_mb: float, tombstones: int = 0) -> dict[str, Any]:
+    """A second of a soak that keeps one processor busy; memory and disk are the replica's."""
+    replica = {"memory_mb": memory_mb, "disk_mb": disk_mb, "tombstones": tombstones}
+    speed = {"operations": operations, "ops_per_s": operations, "cpu_us_per_op": 1e6 / operations, "p99_us": 1000}
+    processes = {"replica 0": replica, "mount": {"memory_mb": 40, "disk_mb": 1}}
+    return {"at_s": 1, **speed, "foreign_cpu": 0, "processes": processes}

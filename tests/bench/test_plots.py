@@ -8,7 +8,7 @@ from qunfs.bench.comparing import lost, rows
 from qunfs.bench.drawing import Line
 from qunfs.bench.measuring.document import document
 from qunfs.bench.report import page
-from tests.bench.records import part, record
+from tests.bench.records import part, record, sample
 
 CONTENTION = [
     {**part(""), "contending_clients": i, "isolated": {"mean": 1.0} if i < 4 else None,
@@ -27,6 +27,8 @@ RESULTS = [
     record("postmark", 0, operation="transaction", variant="direct"),
     record("postmark", None, operation="transaction", variant="directory"),
     record("work", variant="fuse", share_of_passthrough=0.5, parts=[part("rm", cold=False, share_of_passthrough=0.5)]),
+    record("soak", files=5, samples=[sample(1, 2, 3)] * 6, drift=[{"what": "p99, ms", "ratio": 1.25}]),
+    record("room", room=[{"what": "bytes for a live file", "figure": 444}]),
     record("creates", variant="direct"),
     record("contents", operation="cold read", unit="MiB/s", ratio=0.5),
     record("nfs-server", operation="create", variant="nfs", updates_per_round_trip=4.0),
@@ -68,6 +70,8 @@ def test_a_page_needs_no_other_file(written: list[Path]) -> None:
     assert "href=" not in text
     assert "For want of time only counters were measured at b=4" in text
     assert "projected" in text
+    assert "p99, ms</td><td>1.25" in text
+    assert "bytes for a live file</td><td>444" in text
 
 
 def test_names_in_results_cannot_break_the_page() -> None:

@@ -31,6 +31,14 @@ def cpu_s(pid: int) -> float:
     return max(ticks / TICKS_PER_S, fine_ns / 1e9)
 
 
+def children_cpu_s(pid: int) -> float:
+    """Seconds of processor time of the children that a process has waited for; 0 when it is gone."""
+    with contextlib.suppress(OSError, ValueError, IndexError):
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[13]) + int(fields[14])) / TICKS_PER_S
+    return 0.0
+
+
 def rss_bytes(pid: int) -> int:
     """Resident memory of a process; 0 when it is gone."""
     with contextlib.suppress(OSError, ValueError, IndexError):

@@ -14,7 +14,9 @@ from qunfs.cli.bench import (
     postmark,
     registers,
     report,
+    room,
     scale,
+    soak,
     sync,
     work,
 )
@@ -49,7 +51,9 @@ for command in (
     postmark.postmark,
     registers.registers,
     report.report,
+    room.room,
     scale.scale,
+    soak.soak,
     sync.sync,
     work.work,
 ):

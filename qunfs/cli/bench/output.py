@@ -190,7 +190,7 @@ COMMON: Final[tuple[Column, ...]] = (
 def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     """What must be said below a table."""
     lines = []
-    if any(one["disturbed"] for one in records):
+    if any(one["disturbed"] for one in records if one["workload"] != "soak"):  # its table has their share
         lines.append("* others used more than 5 % of the processors at each attempt: foreign_cpu in the JSON")
     if any(name.startswith("projected") for name, _ in columns):
         lines.append(

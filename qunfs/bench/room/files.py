@@ -1,0 +1,102 @@
+"""Files as a mount makes them, by several loops straight at MetadataService."""
+
+import os
+import secrets
+import time
+from array import array
+from collections.abc import Awaitable, Callable, Iterable
+from random import Random
+from typing import Final
+
+import trio
+
+from qunfs.bench.measuring.closed_loop import expected_error
+from qunfs.bench.metered_service import sound
+from qunfs.bench.replicas import Replicas
+from qunfs.driver.client import QuClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
+
+LOOPS: Final = 16
+PER_DIRECTORY: Final = 100
+_SIZE_MAX: Final = 100_000
+
+
+class Files:
+    """A directory is filled by one loop, so that no updates form groups.  Methods raise LocalError."""
+
+    def __init__(self, servers: Replicas) -> None:
+        self._servers, self._who = servers, Credentials(os.getuid(), os.getgid())
+        self._chance, self._store = Random(1), secrets.token_bytes(16)  # noqa: S311 - sizes and choices
+        self._files, self._directories = array("Q"), array("Q")
+        self._names = 0
+
+    def make(self, count: int, is_kept: bool, on_progress: Callable[[int], object]) -> None:
+        """In new directories; unless ``is_kept``, each is emptied and removed again."""
+        for done in range(0, count, LOOPS * PER_DIRECTORY):
+            end = min(count, done + LOOPS * PER_DIRECTORY)
+            counts = [min(PER_DIRECTORY, end - first) for first in range(done, end, PER_DIRECTORY)]
+            self._together(lambda service, files: self._fill(service, files, is_kept), counts)
+            on_progress(end)
+
+    def churn(self, seconds: float) -> list[int]:
+        """Append to any kept file, and let a new one come and go in any directory; how long each such round took."""
+        latencies_ns: list[int] = []
+        until = time.monotonic() + seconds
+
+        async def loop(service: MetadataService, _: int) -> None:
+            while time.monotonic() < until:
+                began, file = time.perf_counter_ns(), self._chance.choice(self._files)
+                sound((await service.getattr(self._who, file)).status, "GETATTR")
+                await self._close(service, file)
+                directory = self._chance.choice(self._directories)
+                await self._remove(service, directory, *await self._create(service, directory))
+                latencies_ns.append(time.perf_counter_ns() - began)
+
+        self._together(loop, range(LOOPS))
+        return latencies_ns
+
+    def _together(self, work: Callable[[MetadataService, int], Awaitable[None]], each: Iterable[int]) -> None:
+        async def run(core: QuClient) -> None:
+            service = MetadataService(core, self._servers.n, secrets.randbits)
+            async with trio.open_nursery() as nursery:
+                for number in each:
+                    nursery.start_soon(work, service, number)
+
+        try:
+            self._servers.run(run)
+        except ExceptionGroup as group:
+            raise expected_error(group) or group from None
+
+    def _name(self) -> bytes:
+        self._names += 1
+        return b"file-%07d.txt" % self._names
+
+    async def _fill(self, service: MetadataService, count: int, is_kept: bool) -> None:
+        name = self._name()
+        made = await service.mkdir(self._who, ROOT, name, sattr3(mode=0o755))
+        sound(made.status, "MKDIR")
+        files = [await self._create(service, made.obj) for _ in range(count)]
+        if is_kept:
+            self._directories.append(made.obj)
+            self._files.extend(obj for _, obj in files)
+            return
+        for file in files:
+            await self._remove(service, made.obj, *file)
+        sound((await service.rmdir(self._who, ROOT, name, made.obj)).status, "RMDIR")
+
+    async def _create(self, service: MetadataService, directory: int) -> tuple[bytes, int]:
+        name = self._name()
+        made = await service.create(self._who, directory, name, createmode3.GUARDED, sattr3(mode=0o644))
+        sound(made.status, "CREATE")
+        await self._close(service, made.obj)
+        return name, made.obj
+
+    async def _close(self, service: MetadataService, file: int) -> None:
+        wrote = sattr3(size=self._chance.randint(1, _SIZE_MAX), mtime=time.time_ns(), wrote=True, store=self._store)
+        sound((await service.setattr(self._who, file, wrote)).status, "SETATTR")
+
+    async def _remove(self, service: MetadataService, directory: int, name: bytes, file: int) -> None:
+        sound((await service.remove(self._who, directory, name, file)).status, "REMOVE")

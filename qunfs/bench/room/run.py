@@ -1,0 +1,117 @@
+"""The steps on one cluster: removed files, live files, a restart, load."""
+
+import os
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs import processes
+from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.measuring.document import Figures, record, significant
+from qunfs.bench.measuring.processor import PAGE_BYTES, rss_bytes
+from qunfs.bench.measuring.runs import Window, look
+from qunfs.bench.mounted import NOT_COUNTED, traffic
+from qunfs.bench.replicas import Replicas
+from qunfs.bench.room.files import LOOPS, Files
+from qunfs.bench.system import System, run_command
+from qunfs.cluster.times import Times
+from qunfs.protocol.model.errors import LocalError
+
+TIMES: Final = Times(rest_after_s=5, bury_after_s=1)
+"""So that objects rest and are buried while the load lasts."""
+_ATTEMPTS: Final = 3
+_STOP_SECONDS_MAX: Final = 120.0
+
+Told = list[dict[str, Any]]
+
+
+class Room:
+    """On replicas that have :data:`TIMES` and no files.  Methods raise LocalError."""
+
+    def __init__(self, system: System, servers: Replicas, step: Tell, tell: Tell) -> None:
+        self._system, self._servers, self._step, self._tell = system, servers, step, tell
+        self._files = Files(servers)
+
+    def measure(self, files: int, removed: int, seconds: float) -> Figures:
+        """The record; its speeds are those of the load."""
+        empty = self._compacted()
+        self._make(removed, is_kept=False)
+        buried = self._compacted()
+        self._make(files, is_kept=True)
+        filled, filled_mb = self._ask(), self._memory_mb()
+        resting = self._compacted()
+        self._restart()
+        run = self._load(seconds)
+        loaded, loaded_mb = self._ask(), self._memory_mb()
+        figures = {
+            "bytes for a live file": self._each(buried, resting, files),
+            "bytes for a buried file": self._each(empty, buried, removed),
+            "disk without files, MB": _most(empty, "bytes_on_disk") / 1e6,
+            "disk after filling, MB": _most(filled, "bytes_on_disk") / 1e6,
+            "disk after compact, MB": _most(resting, "bytes_on_disk") / 1e6,
+            "own memory after filling, MB": filled_mb[0],
+            "own memory under load, MB": loaded_mb[0],
+            "mapped files under load, MB": loaded_mb[1],
+            "longest stall while filling, ms": _most(filled, "stall_s_max") * 1000,
+            "longest stall under load, ms": _most(loaded, "stall_s_max") * 1000,
+            "operations/s under load": run["ops_per_s"],
+            "longest operation under load, ms": run["latency_us"]["max"] / 1000,
+        }
+        made = configuration(self._system, "room", operation="transaction", clients=LOOPS, processes=1)
+        room = [{"what": what, "figure": significant(figure)} for what, figure in figures.items()]
+        return record(made, [run], size=files, files=files, removed=removed, room=room)
+
+    def _each(self, before: Told, after: Told, files: int) -> float:
+        """At each of the replicas that hold a file."""
+        grown = sum(late["bytes_used"] - early["bytes_used"] for early, late in zip(before, after, strict=True))
+        return float(grown / (files * self._servers.q))
+
+    def _make(self, count: int, is_kept: bool) -> None:
+        doing = "making" if is_kept else "making and removing"
+        self._step(f"{doing} {count:,} files")
+        self._files.make(count, is_kept, lambda done: self._tell(f"{doing} files: {done:,} of {count:,}"))
+
+    def _ask(self) -> Told:
+        told = self._servers.ask()
+        if None in told:
+            raise LocalError(f"replica {told.index(None)} does not answer; see whether memory or disk ran out")
+        return [one for one in told if one is not None]
+
+    def _compacted(self) -> Told:
+        self._step("compacting")
+        for _ in range(_ATTEMPTS):
+            time.sleep(TIMES.bury_after_s)
+            run_command(self._system, "compact")
+            told = self._ask()
+            if not _most(told, "dead_objects"):
+                return told
+        raise LocalError(f"{_most(told, 'dead_objects'):.0f} removed objects are not buried by qunfs compact")
+
+    def _restart(self) -> None:
+        """Replicas tell the longest stall since their start."""
+        self._step("restarting the replicas")
+        cluster = self._system.cluster
+        processes.stop(cluster, range(cluster.n), _STOP_SECONDS_MAX)
+        processes.start_and_wait(cluster, range(cluster.n), self._system.arguments)
+
+    def _load(self, seconds: float) -> Figures:
+        self._step(f"load for {seconds:g} s")
+        servers = self._servers
+        before, before_s = look(servers.pids(), self._ask()), time.process_time()
+        latencies_ns = self._files.churn(seconds)
+        after, client_s = look(servers.pids(), self._ask()), time.process_time() - before_s
+        window, counters = Window(servers.n, servers.q, before), traffic(before, after, servers.q)
+        return window.figures(after, latencies_ns, None, client_s, rss_bytes(os.getpid()) / 1e6, counters) | NOT_COUNTED
+
+    def _memory_mb(self) -> tuple[float, float]:
+        """Of the largest replica: its own, and pages of files, which the kernel takes back when it needs them."""
+        pages = [
+            [int(field) for field in Path(f"/proc/{pid}/statm").read_text().split()[1:3]]
+            for pid in self._servers.pids()
+        ]
+        own, mapped = max((resident - shared, shared) for resident, shared in pages)
+        return own * PAGE_BYTES / 1e6, mapped * PAGE_BYTES / 1e6
+
+
+def _most(told: Told, name: str) -> float:
+    return float(max(one[name] for one in told))

@@ -1,0 +1,71 @@
+"""The work: a fixed number of files, of which each transaction replaces one, appends to one and reads one."""
+
+import os
+from dataclasses import dataclass
+from hashlib import shake_128
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError
+
+PER_DIRECTORY: Final = 100
+SIZES: Final = (500, 10_000)
+"""Of a new file, as in PostMark."""
+APPENDED_BYTES: Final = 100
+
+
+@dataclass(slots=True)
+class _File:
+    path: Path
+    size: int
+
+    def contents(self) -> bytes:
+        """They follow from its name, and a longer file begins like a shorter one."""
+        return shake_128(self.path.name.encode()).digest(self.size)
+
+    def check(self) -> None:
+        if self.path.read_bytes() != self.contents():
+            raise LocalError(f"{self.path}: not the {self.size} bytes that were written")
+
+
+class Churn:
+    """Methods raise OSError, and LocalError for what is not as it was written."""
+
+    def __init__(self, top: Path) -> None:
+        self._top, self._chance = top, Random(1)  # noqa: S311 - every run does the same
+        self._live: list[_File] = []
+        self._created = 0
+
+    def grow(self) -> None:
+        """One live file more."""
+        directory = self._top / f"d{len(self._live) // PER_DIRECTORY}"
+        if not len(self._live) % PER_DIRECTORY:
+            directory.mkdir()
+        self._live.append(self._create(directory))
+
+    def _create(self, directory: Path) -> _File:
+        self._created += 1
+        file = _File(directory / f"f{self._created}", self._chance.randint(*SIZES))
+        with file.path.open("xb") as out:
+            out.write(file.contents())
+        return file
+
+    def transaction(self) -> None:
+        place = self._chance.randrange(len(self._live))
+        old = self._live[place].path
+        old.unlink()
+        self._live[place] = self._create(old.parent)
+        longer = self._chance.choice(self._live)
+        longer.size += APPENDED_BYTES
+        with longer.path.open("ab") as out:
+            out.write(longer.contents()[-APPENDED_BYTES:])
+        self._chance.choice(self._live).check()
+
+    def check(self) -> None:
+        """The live files are there with their bytes, and no others."""
+        listed = {folder / name for folder in self._top.iterdir() for name in os.listdir(folder)}
+        for path in sorted(listed ^ {file.path for file in self._live}):
+            raise LocalError(f"{path}: {'listed, but it was removed' if path in listed else 'not listed'}")
+        for file in self._live:
+            file.check()

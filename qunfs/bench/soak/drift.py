@@ -1,0 +1,60 @@
+"""How level a run was: its last sixth against its second, for the first fills caches."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from statistics import fmean
+from typing import Final
+
+from qunfs.bench.measuring.document import Figures, significant
+from qunfs.bench.soak.sampling import BLOCK_SERVER, MOUNT, REPLICA
+
+PARTS: Final = 6
+TOMBSTONE_BYTES: Final = 24
+"""What is taken off a replica's disk for each.  Whatever they take beyond that counts as growth."""
+
+_Figure = Callable[[Sequence[Figures]], float]
+
+
+def _memory_mb(kind: str, sample: Figures) -> float:
+    return float(sum(one["memory_mb"] for name, one in sample["processes"].items() if name.startswith(kind)))
+
+
+def _tombstones(process: Figures) -> int:
+    return process.get("tombstones") or 0
+
+
+def _disk_mb(kind: str, sample: Figures) -> float:
+    ours = [one for name, one in sample["processes"].items() if name.startswith(kind)]
+    return float(sum((one["disk_mb"] or 0) - _tombstones(one) * TOMBSTONE_BYTES / 1e6 for one in ours))
+
+
+def _mean(get: Callable[[Figures], float]) -> _Figure:
+    return lambda samples: fmean(map(get, samples))
+
+
+def _rate(seconds_per_op: Callable[[Figures], float]) -> _Figure:
+    return lambda samples: 1 / fmean(map(seconds_per_op, samples), [sample["operations"] for sample in samples])
+
+
+_WHOSE: Final = {"all": "", "replicas": REPLICA, "block servers": BLOCK_SERVER, "mount": MOUNT}
+_FIGURES: Final[dict[str, _Figure]] = {
+    "operations/s": _rate(lambda sample: 1 / sample["ops_per_s"]),
+    "operations per CPU second": _rate(lambda sample: sample["cpu_us_per_op"] / 1e6),
+    "p99, ms": _mean(lambda sample: sample["p99_us"] / 1000),
+    "others' share of the CPUs": _mean(lambda sample: sample["foreign_cpu"]),
+    **{f"memory of {whose}, MB": _mean(partial(_memory_mb, kind)) for whose, kind in _WHOSE.items()},
+    **{f"disk of {whose}, MB": _mean(partial(_disk_mb, kind)) for whose, kind in _WHOSE.items()},
+    "tombstones, left out of disks": _mean(lambda sample: sum(map(_tombstones, sample["processes"].values()))),
+}
+
+
+def drift(samples: Sequence[Figures]) -> list[Figures]:
+    """Means over both parts, and their ratio; nothing if there are too few samples."""
+    part = len(samples) // PARTS
+    rows = []
+    for what, get in _FIGURES.items() if part else ():
+        second, last = get(samples[part : 2 * part]), get(samples[-part:])
+        if second > 0:
+            figures = {"second": second, "last": last, "ratio": last / second}
+            rows.append({"what": what, **{name: significant(value) for name, value in figures.items()}})
+    return rows

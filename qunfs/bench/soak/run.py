@@ -1,0 +1,99 @@
+"""One soak: fill, churn and sample, check; and the record of as much as was done."""
+
+import time
+from array import array
+from typing import Final
+
+from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.measuring.document import Figures, record
+from qunfs.bench.measuring.processor import cpu_s, rss_bytes
+from qunfs.bench.measuring.runs import Look, Servers, Window, look
+from qunfs.bench.mounted import NOT_COUNTED, traffic
+from qunfs.bench.soak.churn import Churn
+from qunfs.bench.soak.drift import PARTS, drift
+from qunfs.bench.soak.sampling import MOUNT, Sampler
+from qunfs.bench.system import System, processes_of, remount
+from qunfs.cluster.times import TIME_KEYS, Times
+from qunfs.protocol.model.errors import LocalError
+
+_SAMPLES_PER_PART_MAX: Final = 20
+_GRACE_MIN_S: Final = 10
+"""Blocks must outlast the commit that is going to name them, also on a busy machine."""
+
+
+def shortened(seconds: float) -> Times:
+    """Times with which a run is steady by its second part: a minute or two for an hour, and less for less."""
+    unit = min(60, max(1, round(seconds / 60)))
+    return Times(unit, 2 * unit, gc_every_s=unit, gc_grace_s=max(unit, _GRACE_MIN_S), scrub_every_s=2 * unit)
+
+
+class Soak:
+    """On a system that is mounted with ``options``."""
+
+    def __init__(self, system: System, servers: Servers, options: str, files: int, step: Tell, tell: Tell) -> None:
+        self._system, self._servers, self._options, self._files = system, servers, options, files
+        self._step, self._tell = step, tell
+        self._churn = Churn(system.mountpoint)
+        self._so_far: tuple[list[Figures], int, Look, float, float] | None = None
+        """At the last sample: all samples, operations, the look, and the mount's processor time and memory."""
+        self._latencies_ns = array("Q")
+        self._checked = False
+
+    def run(self, seconds: float) -> None:
+        """Raises LocalError for a call that fails, and for files that are not right."""
+        try:
+            self._step(f"making {self._files:,} files")
+            for made in range(self._files):
+                self._churn.grow()
+                self._tell(f"{made + 1:,} of {self._files:,} files made")
+            self._soak(seconds)
+            self._step("reading the live files through a new mount")
+            remount(self._system, self._options)
+            self._churn.check()
+            self._checked = True
+        except OSError as error:
+            raise LocalError(f"{error.filename or self._system.mountpoint}: {error.strerror}") from error
+
+    def _look(self) -> Look:
+        pids = self._servers.pids()
+        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids}))
+
+    def _soak(self, seconds: float) -> None:
+        self._step(f"churning for {seconds / 60:g} min")
+        per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
+        sampler, latencies = Sampler(self._system, self._servers), self._latencies_ns
+        self._first, mount = self._look(), sampler.mount_pid
+        began, began_cpu_s = time.monotonic(), cpu_s(mount)
+        samples: list[Figures] = []
+        for number in range(1, PARTS * per_part + 1):
+            done, until = len(latencies), began + seconds * number / (PARTS * per_part)
+            while len(latencies) == done or time.monotonic() < until:
+                start = time.perf_counter_ns()
+                self._churn.transaction()
+                latencies.append(time.perf_counter_ns() - start)
+            samples = [*samples, sampler.sample(time.monotonic() - began, latencies[done:])]
+            self._so_far = (samples, len(latencies), self._look(), cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
+            (self._tell if number % per_part else self._step)(_line(samples[-1], seconds))
+
+    def record(self) -> Figures | None:
+        """Up to the last sample; None before the first."""
+        if self._so_far is None:
+            return None
+        samples, done, last, mount_s, mount_mb = self._so_far
+        cluster, q = self._system.cluster, self._servers.q
+        window, counters = Window(cluster.n, q, self._first), traffic(self._first, last, q)
+        run = window.figures(last, self._latencies_ns[:done], None, mount_s, mount_mb, counters) | NOT_COUNTED
+        contents = "replicated" if cluster.replicates_contents else "local"
+        variant = ", ".join(filter(None, (f"{contents} contents", self._options)))
+        made = configuration(self._system, "soak", operation="transaction", variant=variant, clients=1, processes=1)
+        times = {key: cluster.times.text_of(key) for key in TIME_KEYS}
+        more = {"files": self._files, "times": times, "checked": self._checked}
+        return record(made, [run], **more, drift=drift(samples), samples=samples)
+
+
+def _line(sample: Figures, seconds: float) -> str:
+    each = sample["processes"]
+    return (
+        f"{sample['at_s'] / 60:.1f} of {seconds / 60:g} min: {sample['ops_per_s']:.0f} ops/s, "
+        f"mount {each[MOUNT]['memory_mb']:.0f} MB, disks {sum(one['disk_mb'] or 0 for one in each.values()):.0f} MB"
+    )

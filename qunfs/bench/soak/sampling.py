@@ -1,0 +1,90 @@
+"""What is noted of a system at the end of each stretch of work."""
+
+import contextlib
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs import mounts
+from qunfs.bench.measuring.document import Figures, per, significant
+from qunfs.bench.measuring.latencies import summary
+from qunfs.bench.measuring.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
+from qunfs.bench.measuring.runs import Servers
+from qunfs.bench.system import System, processes_of
+from qunfs.block_server.supervisor import block_pid
+from qunfs.protocol.model.errors import LocalError
+
+REPLICA: Final = "replica"
+BLOCK_SERVER: Final = "block server"
+MOUNT: Final = "mount"
+UPKEEP: Final = "upkeep"
+"""With the children that it runs gc and scrub in."""
+TOLD: Final = ("live_objects", "resting_objects", "dead_objects", "tombstones", "bytes_used", "stall_s_max")
+"""What is kept of each replica's status."""
+
+
+def disk_bytes(top: Path) -> int:
+    """As du(1) counts them; what goes away meanwhile is left out."""
+    total = 0
+    for folder, _, names in os.walk(top):
+        for name in (".", *names):
+            with contextlib.suppress(FileNotFoundError):
+                total += os.lstat(f"{folder}/{name}").st_blocks * 512
+    return total
+
+
+class Sampler:
+    """Of a system that is mounted.  Its processes are named by their kind, and by their server if they have one."""
+
+    def __init__(self, system: System, servers: Servers) -> None:
+        self._system, self._servers = system, servers
+        cluster, (mount,) = system.cluster, mounts.records(system.cluster)
+        self.mount_pid: Final = mount.pid
+        self._lasting = {MOUNT: (mount.pid, Path(mount.contents))}
+        for server, pid in enumerate(servers.pids()):
+            self._lasting[f"{REPLICA} {server}"] = (pid, cluster.data_directory(server))
+        for server in range(cluster.n) if cluster.replicates_contents else ():
+            place = cluster.blocks_directory(server)
+            self._lasting[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
+        self._cpu_s, self._moment = self._spent_s(self._pids(0.0)), moment(())
+
+    def _pids(self, at_s: float) -> dict[str, list[int]]:
+        running = set(processes_of(self._system.directory))
+        pids = {name: [pid] for name, (pid, _) in self._lasting.items()}
+        if self._system.cluster.replicates_contents:
+            pids[UPKEEP] = list(running - {pid for pid, _ in self._lasting.values()})
+        for name, ours in pids.items():
+            if not running.intersection(ours):
+                raise LocalError(f"{name} has ended after {at_s:.0f} s; see whether memory or disk ran out")
+        return pids
+
+    def _spent_s(self, pids: Mapping[str, list[int]]) -> dict[str, float]:
+        return {name: sum(cpu_s(pid) + children_cpu_s(pid) for pid in ours) for name, ours in pids.items()}
+
+    def sample(self, at_s: float, latencies_ns: Sequence[int]) -> Figures:
+        """With the operations since the last one.  Raises LocalError when a process has ended."""
+        pids, done = self._pids(at_s), len(latencies_ns)
+        before, now = self._cpu_s, self._spent_s(pids)
+        self._cpu_s = {name: max(before[name], now[name]) for name in pids}  # an ended child is missed for a while
+        earlier, self._moment = self._moment, moment(())
+        spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
+        each: dict[str, Figures] = {
+            name: {
+                "memory_mb": significant(sum(map(rss_bytes, ours)) / 1e6),
+                "disk_mb": None if name == UPKEEP else significant(disk_bytes(self._lasting[name][1]) / 1e6),
+                "cpu_us_per_op": per(spent_us[name], done),
+            }
+            for name, ours in pids.items()
+        }
+        for server, told in enumerate(self._servers.ask()):
+            each[f"{REPLICA} {server}"] |= {name: (told or {}).get(name) for name in TOLD}
+        return {
+            "at_s": round(at_s, 1),
+            "operations": done,
+            "ops_per_s": per(done, sum(latencies_ns) / 1e9),
+            "p99_us": summary(latencies_ns)["p99"],
+            "cpu_us_per_op": per(sum(spent_us.values()), done),
+            "foreign_cpu": significant(foreign(earlier, self._moment, sum(spent_us.values()) / 1e6).share),
+            "processes": each,
+        }

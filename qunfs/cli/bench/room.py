@@ -1,0 +1,53 @@
+"""``qunfs bench room``: what files take at a replica."""
+
+from typing import Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, SecondsOption
+from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.options import Durability, DurabilityOption
+
+FILES_MAX: Final = 100_000_000
+REMOVED_MAX: Final = 50_000
+
+
+def room(
+    files: Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Live files.")] = 100_000,
+    removed: Annotated[
+        int | None,
+        typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that come and go first; as many, up to 50,000."),
+    ] = None,
+    seconds: SecondsOption = 30.0,
+    faults: OneLevelOption = 0,
+    durability: DurabilityOption = Durability.ASYNC,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+) -> None:
+    """Measure disk, memory and stalls of a replica with many files.
+
+    Bytes for a file are those at each replica that holds it, after "qunfs compact".  They do not depend on --faults,
+    so one replica is the default.  In the end the replicas are restarted and put under load for --seconds.
+
+    \b
+    Example:
+      qunfs bench room --files 1000000 --json room.json
+
+    Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import garbage_collection
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.room.run import TIMES, Room
+    from qunfs.bench.system import interruptible, temporary_replicas
+
+    garbage_collection.collect_rarely()
+    with interruptible(), sink(json_to) as out, View() as view:
+        made = temporary_replicas(faults, durability.value, place, view.step, times=TIMES)
+        with made as system, observed(system) as servers:
+            steps = Room(system, servers, view.step, view.progress)
+            one = steps.measure(files, removed or min(files, REMOVED_MAX), seconds)
+        out.finish(document("room", [one]), COLUMNS, view, rows=one["room"])
+
+
+COLUMNS: Final = (("at a replica", field("what")), ("figure", field("figure")))

@@ -1,0 +1,89 @@
+"""``qunfs bench soak``: whether speed, memory and disk stay level while files come and go."""
+
+from typing import Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption
+from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.init import Contents
+from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+MINUTES: Final = (0.02, 10_080.0)
+
+
+def _minutes(value: float) -> float:
+    if not MINUTES[0] <= value <= MINUTES[1]:
+        raise typer.BadParameter(f"give a number from {MINUTES[0]:g} to {MINUTES[1]:g}")
+    return value
+
+
+def soak(
+    minutes: Annotated[float, typer.Option(callback=_minutes, metavar="N", help="How long files come and go.")] = 10.0,
+    files: Annotated[int, typer.Option(min=1, max=1_000_000, metavar="N", help="Live files.")] = 1000,
+    contents: Annotated[Contents, typer.Option(help="Where the bytes of files are kept.")] = Contents.LOCAL,
+    times: Annotated[
+        str | None,
+        typer.Option(metavar="NAME=TIME,...", help="As for init. Without it they shrink to fit the run."),
+    ] = None,
+    options: Annotated[str, typer.Option("--options", "-o", metavar="OPTS", help="Mount options.")] = "",
+    faults: OneLevelOption = 1,
+    durability: DurabilityOption = Durability.ASYNC,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Churn files through a mount, and see what grows.
+
+    Each operation replaces one of the live files, appends to one and reads one.  The table compares the last sixth of
+    the run with the second; the plot shows every process over time.  In the end a new mount reads all live files.
+    After Ctrl-C or a failure you still get what was measured.
+
+    \b
+    Example:
+      qunfs bench soak --minutes 60 --contents replicated --json soak.json --plot plots
+
+    Exit codes: 0 measured and the files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.bench.measuring.document import document
+    from qunfs.bench.replicas import observed
+    from qunfs.bench.soak.run import Soak, shortened
+    from qunfs.bench.system import Interrupted, interruptible, mount, temporary_replicas
+    from qunfs.cli import upkeep_beside
+    from qunfs.cluster.times import parse_times
+    from qunfs.fuse_checks import require_fuse
+
+    chosen = shortened(minutes * 60) if times is None else parse_times(times)
+    require_fuse()
+    cut_short: BaseException | None = None
+    with interruptible():
+        with sink(json_to, plot_to) as out, View() as view:
+            made = temporary_replicas(faults, durability.value, place, view.step, contents=contents.value, times=chosen)
+            with made as system, observed(system) as servers:
+                if (hindrance := upkeep_beside.start(system.cluster)) is not None:
+                    raise LocalError(hindrance)
+                mount(system, options)
+                run = Soak(system, servers, options, files, view.step, view.progress)
+                try:
+                    run.run(minutes * 60)
+                except (Interrupted, LocalError) as error:
+                    cut_short = error
+                one = run.record()
+                if one is None and cut_short is not None:
+                    raise cut_short
+            assert one is not None
+            out.finish(document("soak", [one]), COLUMNS, view, plot_to, one["drift"])
+            if not one["drift"]:
+                say("the run was too short to have sixths")
+        if cut_short is not None:
+            raise cut_short
+
+
+COLUMNS: Final = (
+    ("what", field("what")),
+    ("second sixth", field("second")),
+    ("last sixth", field("last")),
+    ("ratio", field("ratio", digits=2)),
+)
