@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.contents import large, small, writing
+from qunfs.bench.contents import large, room, small, writing
 from qunfs.bench.contents.files import MIB
 from qunfs.bench.contents.stage import Plan, Stage
 from qunfs.bench.measuring.document import Figures
@@ -22,11 +22,13 @@ PARTS: Final = {
     "read": large.read,
     "cached": large.cached,
     "latency": writing.latency,
+    "room": room.room,
     "memory": writing.memory,
 }
 _SPARE_MIB: Final = 512
 """For replicas, and for what block servers leave free."""
 _SMALL_FILES_PER_MIB: Final = 100
+_SMALL_WRITES_PER_MIB: Final = 20
 
 Tell = Callable[[str], object]
 
@@ -36,6 +38,8 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
     copies = {"write": 2 * plan.copies, "read": plan.copies + 2, "cached": plan.copies + 2, "latency": plan.copies}
     in_round = plan.file_mib * sum(copies.get(part, 0) for part in parts)
     in_round += plan.copies * (plan.files + plan.transactions) // _SMALL_FILES_PER_MIB
+    if "room" in parts:
+        in_round += plan.copies * (plan.file_mib + plan.transactions // _SMALL_WRITES_PER_MIB)
     stream = plan.copies * plan.stream_mib if "memory" in parts else 0
     needed = (1.02 * max(in_round, stream) + _SPARE_MIB) * MIB  # blocks have headers
     place = place or Path(tempfile.gettempdir())

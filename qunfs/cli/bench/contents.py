@@ -19,7 +19,9 @@ def contents(
     files: Annotated[
         int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
     ] = 500,
-    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = 1000,
+    transactions: Annotated[
+        int, typer.Option(min=10, metavar="N", help="Transactions on them, and writes of each kind in room.")
+    ] = 1000,
     file_mib: Annotated[
         int, typer.Option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
     ] = 256,
@@ -48,6 +50,7 @@ def contents(
       read      that file read by a new mount, against one plain copy
       cached    that file read again, against local contents
       latency   getattr beside a writer, against an idle cluster
+      room      bytes stored for an append and for a page, against their size
       memory    a mount that writes a very large file, against its first tenth
 
     \b

@@ -31,14 +31,14 @@ def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
     other, result = tmp_path / "other", tmp_path / "result.json"
     other.write_text(f'#!/bin/sh\ntouch "$0.ran"\nexec "{sys.executable}" -m qunfs.cli.main "$@"\n')
     other.chmod(0o755)
-    parts = "--parts=postmark,write,read,cached,latency,memory"
+    parts = "--parts=postmark,write,read,cached,latency,room,memory"
     ended = bench(tmp_path, parts, f"--against={other}", f"--json={result}")
     assert ended.returncode == 0, ended.stderr
     assert "this takes up to 0.6 GB" in ended.stderr
     assert other.with_suffix(".ran").exists()
     made = json.loads(result.read_text())
     assert complaints(made) == []
-    assert len({one["operation"] for one in made["results"]}) == 9
+    assert len({one["operation"] for one in made["results"]}) == 11
     for ours, baseline in zip(made["results"][::2], made["results"][1::2], strict=True):
         assert ours["operation"] == baseline["operation"]
         assert ours["ratio"] == pytest.approx(ours["figure"] / baseline["figure"], rel=0.01)
