@@ -136,14 +136,20 @@ class Draft:
                 await self._fetch_below(below, patches, changed[done : done + _FETCHED_TOGETHER])
             if done:
                 await trio.lowlevel.checkpoint()  # sealing takes a while, and other requests must not wait for all
-            patch, length = {0: patches[index]}, min(BLOCK_BYTES, size - index * BLOCK_BYTES)
-            block, leaf = without_zeros(await self._range(below, patch[0], index, 0, length)), None
-            if index != edge and pieces.is_small(patch, len(block)):
-                leaf = await _with_piece(batch, await tree.name_at(self._vault, root, index), patch, len(block))
-            leaves[index] = leaf or batch.add(block, cached=cached)
+            length = min(BLOCK_BYTES, size - index * BLOCK_BYTES)
+            leaves[index] = await self._leaf(batch, below, index, patches[index], length, index == edge, cached)
         if size < base.size:
             root = await tree.truncated(batch, root, size)
         return await tree.replaced(batch, root, leaves)
+
+    async def _leaf(
+        self, batch: Batch, base: Version, index: int, patch: Patch, length: int, is_cut: bool, cached: bool
+    ) -> bytes:
+        """For a changed block: its stack with one more piece, or else the whole block."""
+        block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
+        if not is_cut and pieces.is_small({0: patch}, len(block)):
+            leaf = await _with_piece(batch, await tree.name_at(self._vault, base.root, index), {0: patch}, len(block))
+        return leaf or batch.add(block, cached=cached)
 
     async def _fetch_below(self, base: Version, patches: Mapping[int, Patch], indices: list[int]) -> list[int]:
         """Which of these blocks are only partly written over.  Several are fetched together."""

@@ -1,6 +1,7 @@
 """The formats that this program speaks and stores, by the marks that its code writes; docs/upgrade.md has them all."""
 
 from qunfs.block_server import store as blocks
+from qunfs.blocks import tree
 from qunfs.cluster import file as cluster_file
 from qunfs.dump import lines as dump
 from qunfs.fuse_client import journal as mount_journal
@@ -19,6 +20,7 @@ def formats() -> dict[str, str]:
         "replica log": _text(replica_log.MAGIC),
         "registers": _text(registers.FORMAT),
         "blocks": blocks.FORMAT,
+        "trees": tree.FORMAT,
         "unsent updates": _text(mount_journal.FORMAT),
         "lock holders": str(monitor_list.FORMAT),
         "cluster.toml": f"{cluster_file.FORMAT} ({cluster_file.FORMAT_REPLICATED} with replicated contents)",

@@ -96,6 +96,20 @@ async def test_a_client_can_tell_that_its_commit_has_merged_an_earlier_write(thr
     assert wcc.before is None or wcc.before.mtime != cached.mtime
 
 
+async def test_a_log_that_grows_by_lines_fits_a_small_quota(machines, three):
+    """A new block for each line would take 30 times the quota."""
+    one, _, top = three
+    (top / "log").write_bytes(log := os.urandom(200_000))
+    with serving(machines, 3) as poor:
+        file = ok(await poor.lookup(await poor.top(), b"log")).handle
+        for number in range(45):
+            ok(await poor.put(file, line := b"%99d\n" % number, len(log), how=FILE_SYNC))
+            log += line
+    with (top / "log").open("ab") as appended:
+        appended.write(b"last")
+    assert (top / "log").read_bytes() == await one.contents(file) == log + b"last"
+
+
 async def test_a_user_who_may_only_write_cannot_read(three):
     one, two, _ = three
     file = await one.file(await one.top(), b"drop", b"secret", mode=0o602, uid=1000)

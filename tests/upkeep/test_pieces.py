@@ -1,11 +1,14 @@
 """Collector and scrub know every piece."""
 
 import random
+from pathlib import Path
 
+from qunfs import cluster
+from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import tree
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.names import BLOCK_BYTES
-from tests.upkeep.house import House, User, total
+from tests.upkeep.house import House, User, said_here, total
 
 
 async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], Version]:
@@ -54,3 +57,16 @@ def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: House
     assert {name: house.do(User.read, name) for name in files} == files
     house.do(lose, house.do(earliest_pieces, version.root)[1])
     assert house.json("contents scrub", code=4)["lost"] == ["/deep"]
+
+
+def test_pieces_move_with_a_dump(house: House, tmp_path: Path) -> None:
+    files, _ = house.do(write_in_pieces)
+    house.text("dump", tmp_path / "dump")
+    with temporary_replicas(0, "async") as system:
+        where = system.cluster.directory
+        said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
+        said_here("load", tmp_path / "dump", where)
+        new = House(cluster.load(where))
+        new.json("contents scrub", "--quick", "--from", house.cluster.directory)
+        assert {name: new.do(User.read, name) for name in files} == files
+        assert "no faults" in new.text("fsck")
