@@ -52,7 +52,7 @@ TIERS: Final = {
     "cli/bench/test_bench_commands.py::test_postmark_through_fuse_with_its_floor": FULL,
     "cli/test_clocks.py": LONG,
     "cli/test_compact.py": LONG,
-    "cli/test_compact.py::test_room_comes_back_while_a_mount_works_on[0]": FULL,
+    "cli/test_compact.py::test_a_replica_that_is_down_is_named_and_the_others_do_it": FULL,
     "cli/test_demo_story.py": FULL,
     "cli/test_dump.py": LONG,
     "cli/test_dump.py::test_another_cluster_shows_the_same_tree_with_a_copy_of_the_contents_and_spares_the_first": FULL,
