@@ -46,7 +46,9 @@ def _parser() -> argparse.ArgumentParser:
         help="of a recursive threshold, not -b and -t",
     )
     parser.add_argument("--mode", choices=("safety", "liveness"), help="safety (default) or liveness")
-    parser.add_argument("--workload", choices=sorted(WORKLOADS), help="what clients work on (default ledgers)")
+    parser.add_argument(
+        "--workload", choices=sorted(WORKLOADS), help="what clients work on (default ledgers; in a campaign all)"
+    )
     parser.add_argument("--malevolent", type=int, help="exactly so many servers lie; more than b should be caught")
     parser.add_argument("--jobs", type=int, default=1, help="processes to use")
     parser.add_argument("--go-on", action="store_true", help="don't stop at the first violation")
@@ -76,10 +78,10 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("--jobs must be at least 1")
     if arguments.runs is not None and arguments.runs < 1:
         parser.error("--runs must be at least 1")
-    given = (arguments.b, arguments.t, arguments.mode, arguments.malevolent, arguments.workload)
+    given = (arguments.b, arguments.t, arguments.mode, arguments.malevolent)
     chosen = (*given, arguments.levels or None)
     if arguments.seed is None and arguments.seeds is None and any(choice is not None for choice in chosen):
-        parser.error("a campaign goes through workloads, configurations and modes by itself")
+        parser.error("a campaign goes through configurations and modes by itself")
     return arguments
 
 
@@ -128,7 +130,7 @@ def _seeds(arguments: argparse.Namespace, workers: Workers, interrupts: list[int
 
 
 def _campaign(arguments: argparse.Namespace, workers: Workers, interrupts: list[int]) -> int:
-    campaign = Campaign()
+    campaign = Campaign(arguments.workload)
     for outcome in campaign.run(arguments.first, arguments.minutes, workers, _say, arguments.runs, arguments.b_max):
         _name(outcome)
         if interrupts or (campaign.all.violations and not arguments.go_on):

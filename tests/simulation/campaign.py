@@ -24,6 +24,7 @@ _WORKLOADS: Final = {
     "files": 8,
     "receipts": 4,
     "disks": 10,
+    "burials": 4,
     "delegations": 4,
     "snapshots": 1,
     "siege": 1,
@@ -34,9 +35,10 @@ JUDGED_FROM: Final = 800
 SHOWN_EVERY_S: Final = 5.0
 
 
-def in_turn(first: int, b_max: int = B_MAX) -> Iterator[Plan]:
-    """A plan for each seed from the first on, without end: all workloads, configurations and modes, well mixed."""
-    kinds = [plan for plan, share in _kinds().items() if plan.b <= b_max for _ in range(share)]
+def in_turn(first: int, b_max: int = B_MAX, workload: str | None = None) -> Iterator[Plan]:
+    """A plan for each seed from the first on, without end: all configurations and modes of one workload or of all."""
+    chosen = {plan: share for plan, share in _kinds().items() if workload in (None, plan.workload)}
+    kinds = [plan for plan, share in chosen.items() if plan.b <= b_max for _ in range(share)]
     Random(0).shuffle(kinds)
     for seed in itertools.count(first):
         yield replace(kinds[seed % len(kinds)], seed=seed)
@@ -92,7 +94,8 @@ def _duration(seconds: float) -> str:
 class Campaign:
     """What came of it, by configuration and mode."""
 
-    def __init__(self) -> None:
+    def __init__(self, workload: str | None = None) -> None:
+        self._workload = workload
         self.all = Tally()
         self._kinds = {options(plan): Tally() for plan in _kinds()}
         self._began = time.monotonic()
@@ -123,7 +126,8 @@ class Campaign:
         seconds = math.inf if minutes is None else 60 * minutes
         progress = Progress(say, runs if minutes is None else None, seconds, self.all.total["runs"])
         self._began = time.monotonic()
-        for outcome in workers.run(until(itertools.islice(in_turn(first, b_max), runs), self._began + seconds)):
+        plans = itertools.islice(in_turn(first, b_max, self._workload), runs)
+        for outcome in workers.run(until(plans, self._began + seconds)):
             self.add(outcome)
             yield outcome
             progress.show(self.all, outcome)
@@ -139,7 +143,8 @@ class Campaign:
         by_workload = {workload: Tally() for workload in _WORKLOADS}
         for plan in _kinds():
             by_workload[plan.workload].include(self._kinds[options(plan)].total, plan.workload)
-        return [f"{lie} ({workload})" for workload, tally in by_workload.items() for lie in tally.vain(workload)]
+        judged = [workload for workload in by_workload if self._workload in (None, workload)]
+        return [f"{lie} ({workload})" for workload in judged for lie in by_workload[workload].vain(workload)]
 
     def is_too_kind(self) -> bool:
         """Whether some lie never took effect in a campaign that was long enough for it."""

@@ -186,13 +186,19 @@ class ClientNode:
     def _complete(self, completion: Completion) -> None:
         done = self._waiting.pop(completion.ticket)
         self.done += 1
-        if completion.error is not None:
-            raise Violation(f"{self.address} was refused {done.what} {done.name!r}: {completion.error}")
         result = completion.result
-        answer = result[0].value if isinstance(result, list) else result
+        if completion.error is not None:
+            self._refused(done, completion.error)
+        else:
+            self._told(done, result[0].value if isinstance(result, list) else result)
+        self.world.clock.after(self.chance.expovariate(1 / self.world.think_s), self._next)
+
+    def _refused(self, done: Done, error: Exception) -> None:
+        raise Violation(f"{self.address} was refused {done.what} {done.name!r}: {error}")
+
+    def _told(self, done: Done, answer: bytes) -> None:
         self.world.trace(f"{self.address} is told {done.name.decode()} {done.what}: {answer!r}")
         self.world.journal.end(done, answer, self.world.clock.now)
-        self.world.clock.after(self.chance.expovariate(1 / self.world.think_s), self._next)
 
     # ---- work
 

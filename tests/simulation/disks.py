@@ -265,6 +265,8 @@ class DisksWorld(World):
             server.schedule_tick()
         self._wait_until(lambda: not liar.is_faulty(), "a liar's successor does not learn")
         for obj in self.objects:
+            if self.oracles.is_dead(obj) and liar._stores[0]._is_buried(obj):
+                continue
             if not successor.store.history(obj).holds(self.oracles.established[obj][-1].src):
                 raise Violation(f"disks: the successor of {liar.address} serves without having learnt {obj:x}")
         self.seen["liars replaced"] += 1

@@ -56,6 +56,10 @@ def _recalled(server: "BenignServer", _: Lie) -> object:
     return server.replica._life and dict(server.replica._life.learning._recalls)
 
 
+def _said_of_the_dead(server: "BenignServer", lie: Lie) -> object:
+    return dict(server.replica._burial._replies), _recalled(server, lie)
+
+
 _ACCEPTED: Final = _counted("method", "barrier", "copy")
 _CULLED: Final = _counted("culled")
 SIGNS: Final[dict[str, Sign]] = {
@@ -67,6 +71,16 @@ SIGNS: Final[dict[str, Sign]] = {
     "false recalls": _recalled,
     "empty recalls": _recalled,
     "endless recalls": _recalled,
+    "false tombstones": _said_of_the_dead,
+    "false closings": _said_of_the_dead,
+    "hidden closings": _said_of_the_dead,
+    "forged closed records": _said_of_the_dead,
+    "closings in other lives": _said_of_the_dead,
+    "rogue exhume": _counted("buried_refused", "method", "barrier", "copy"),
+    "rogue remake": _counted("buried_refused", "method"),
+    "rogue leave out": _counted("answered", "method"),
+    "rogue kill": _ACCEPTED,
+    "rogue renew": _ACCEPTED,
     "rogue purposeful": _ACCEPTED,
     "rogue haphazard": _ACCEPTED,
     "rogue split": _ACCEPTED,

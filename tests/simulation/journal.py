@@ -16,7 +16,7 @@ from typing import Any, Final
 from tests.simulation.linearizability import Operation, Verdict, check
 from tests.simulation.objects import entries, unpack
 from tests.simulation.oracles import Oracles, Violation
-from tests.simulation.reference import simulated
+from tests.simulation.reference import DEAD, REMOVED, simulated
 
 SEARCHED_MAX: Final = 60
 """Operations of a run that is searched for an order; longer ones are counted."""
@@ -57,9 +57,9 @@ class Journal:
         self.operations.append(done)
         return done
 
-    def attempt(self, name: bytes, objects: tuple[int, ...], now: float) -> None:
-        """A malevolent client makes up an append, which may or may not take effect."""
-        self._attempts.append(Done(name, "append", objects, now, {}, argument=(name, None)))
+    def attempt(self, name: bytes, objects: tuple[int, ...], now: float, removed: int | None = None) -> None:
+        """A malevolent client makes up an append, which may or may not take effect, and remove one of its objects."""
+        self._attempts.append(Done(name, "append", objects, now, {}, argument=(name, None, removed)))
 
     def _length(self, obj: int) -> int:
         if obj not in self._counters:
@@ -77,6 +77,8 @@ class Journal:
             self._end_counter(done, value)
         elif done.what == "fetch":
             self._end_fetch(done, value)
+        elif value == DEAD:
+            self._require_dead(done, done.objects)
         else:
             self._end_append(done, value)
 
@@ -93,14 +95,21 @@ class Journal:
     def _end_fetch(self, done: Done, value: Any) -> None:
         for obj, ledger in zip(done.objects, value, strict=True):
             truth = self._oracles.entries(obj)
-            if truth[: len(ledger)] != ledger:
+            if ledger is None:
+                self._require_dead(done, (obj,))
+            elif truth[: len(ledger)] != ledger:
                 raise Violation(f"a fetch of {obj:x} answered {ledger}, not an established version of {truth}")
-            self._read(done, obj, len(ledger))
+            self._read(done, obj, len(truth if ledger is None else ledger))
+
+    def _require_dead(self, done: Done, objects: Sequence[int]) -> None:
+        if not any(map(self._oracles.is_dead, objects)):
+            raise Violation(f"vanished: {done.name!r} ({done.what}) is told of a removal that is not established")
 
     def _read(self, done: Done, obj: int, length: int) -> None:
         if length < done.floor[obj]:
+            word = "resurrection" if self._oracles.is_dead(obj) else "stale"
             raise Violation(
-                f"stale: {done.name!r} ({done.what}) saw {length} entries of {obj:x}, and {done.floor[obj]} were "
+                f"{word}: {done.name!r} ({done.what}) saw {length} entries of {obj:x}, and {done.floor[obj]} were "
                 "established when it began"
             )
         done.reads[obj] = length
@@ -122,15 +131,13 @@ class Journal:
     def finish(self) -> None:
         """Check the whole run."""
         self._check_counters()
+        self._check_refusals()
         self._check_serializable()
         self._search()
 
     def _search(self) -> None:
         """An order of all operations that explains all answers, found with no regard to what replicas recorded."""
-        final = {
-            obj: self._length(obj) if obj in self._counters else self._oracles.entries(obj)
-            for obj in self._oracles.objects
-        }
+        final = {obj: self._length(obj) if obj in self._counters else self._left(obj) for obj in self._oracles.objects}
         left = {entry for obj, state in final.items() if obj not in self._counters for entry in state}
         history = [
             Operation(done.name.decode(), done.what, done.objects, done.began, done.argument, done.ended, done.answer)
@@ -148,6 +155,15 @@ class Journal:
         self.seen["most steps of a search"] = found.steps
         if found.verdict is Verdict.ILLEGAL:
             raise Violation(f"no order explains what clients were told: {found.why}")
+
+    def _left(self, obj: int) -> tuple[bytes, ...]:
+        return self._oracles.entries(obj) + (REMOVED,) * self._oracles.is_dead(obj)
+
+    def _check_refusals(self) -> None:
+        for done in self.operations:
+            is_refused = done.what == "append" and done.ended is not None and not done.effective
+            if is_refused and done.name in self._oracles.entries(done.objects[0]):
+                raise Violation(f"answers: {done.name!r} was told {done.answer}, and has taken effect")
 
     def _check_counters(self) -> None:
         for obj in self._counters:
@@ -194,7 +210,7 @@ def _is_well_formed(done: Done, value: Any) -> bool:
         return isinstance(value, int)
     if done.what == "fetch":
         return isinstance(value, tuple) and len(value) == len(done.objects)
-    return isinstance(value, tuple) and len(value) == 2 and value[0] in ("ok", "no")
+    return isinstance(value, tuple) and len(value) == 2 and value[0] in ("ok", "no", DEAD[0])
 
 
 def _check_acyclic(before: dict[bytes, set[bytes]]) -> None:

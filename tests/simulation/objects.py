@@ -11,6 +11,8 @@ import msgpack
 
 from qunfs.objects import REGISTRY as PRODUCTION
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView, Registry
+from qunfs.protocol.model.removal import make_final, removed_at
+from tests.simulation.reference import DEAD
 
 LEDGER: Final = "ledger"
 COUNTER: Final = "counter"
@@ -49,10 +51,29 @@ def append(views: Mapping[int, ObjectView], context: Context) -> bytes:
     return pack(("ok", lengths))
 
 
+@SIMULATED.update("ledger.remove")
+def remove(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Append an entry to every object and remove the one at some place, if any; unless one of them is removed.
+
+    The entries stay in the final version, for the oracles.
+    """
+    entry, expected, place = context.argument
+    if any(removed_at(view) is not None for view in views.values()):
+        return MethodFailed(pack(DEAD))
+    answer = append(views, Context(context.objects, (entry, expected), context.credentials, context.client_time))
+    if place is not None and not isinstance(answer, MethodFailed):
+        make_final(views[context.objects[place]], context.client_time)
+    return answer
+
+
 @SIMULATED.query("ledger.fetch")
 def fetch(views: Mapping[int, ObjectView], context: Context) -> bytes:
-    """The entries of every object."""
-    return pack([[value for _, value in views[obj].scan(_ENTRY, b"f")] for obj in context.objects])
+    """The entries of every object; None for one that is removed."""
+    return pack([_shown(views[obj]) for obj in context.objects])
+
+
+def _shown(view: ObjectView) -> list[bytes] | None:
+    return [value for _, value in view.scan(_ENTRY, b"f")] if removed_at(view) is None else None
 
 
 def _length(view: ObjectView) -> int:

@@ -3,11 +3,15 @@
 States are plain values; None is an object that nothing has been done to.
 """
 
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from tests.simulation.linearizability import State
 
 States = tuple[State, ...]
+REMOVED: Final = b"removed"
+"""The last entry of a ledger that is."""
+DEAD: Final = ("dead", ())
+"""The answer of an update that names such a ledger."""
 
 
 def simulated(method: str, argument: Any, states: States) -> tuple[Any, States]:
@@ -18,13 +22,17 @@ def simulated(method: str, argument: Any, states: States) -> tuple[Any, States]:
         return value, (value or None,)
     ledgers = [cast("tuple[bytes, ...]", state or ()) for state in states]
     if method == "fetch":
-        return tuple(ledgers), states
+        return tuple(None if REMOVED in ledger else ledger for ledger in ledgers), states
     if method == "append":
-        entry, expected = argument
+        entry, expected, *removed = argument
+        if any(REMOVED in ledger for ledger in ledgers):
+            return DEAD, states
         lengths = tuple(len(ledger) for ledger in ledgers)
         if expected not in (None, lengths):
             return ("no", lengths), states
-        return ("ok", lengths), tuple((*ledger, entry) for ledger in ledgers)
+        return ("ok", lengths), tuple(
+            (*ledger, entry, REMOVED) if place in removed else (*ledger, entry) for place, ledger in enumerate(ledgers)
+        )
     raise ValueError(f"no such method: {method}")
 
 

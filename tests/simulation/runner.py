@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from qunfs.garbage_collection import collect_rarely
+from tests.simulation.burials import BurialsWorld
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
@@ -35,6 +36,7 @@ WORKLOADS: Final[dict[str, type[World]]] = {
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,
+    "burials": BurialsWorld,
     "delegations": DelegationsWorld,
 }
 

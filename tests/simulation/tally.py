@@ -56,6 +56,21 @@ _OF_RECEIPTS: Final = (
     "receipts found after a refusal",
 )
 _OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "liars replaced", "taken over")
+_OF_BURIALS: Final = (
+    "rests",
+    "closings",
+    "burials",
+    "burials of what was missed",
+    "missed removals taken",
+    "learners that buried",
+    "learners that closed",
+    "inquests",
+    "lost answers",
+    "records that leave objects out",
+    "buried_refused",
+    "long absences",
+    "disks lost",
+)
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
@@ -63,6 +78,7 @@ PATHS: Final = {
     "siege": (),
     "snapshots": (),
     "disks": _OF_DISKS,
+    "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
 }
 """Rare paths by workload."""
@@ -93,6 +109,19 @@ OF_THE_PAST: Final = (
     "empty recalls",
     "endless recalls",
 )
+OF_THE_DEAD: Final = (
+    "false tombstones",
+    "false closings",
+    "hidden closings",
+    "forged closed records",
+    "closings in other lives",
+    "gone",
+    "rogue exhume",
+    "rogue remake",
+    "rogue leave out",
+    "rogue kill",
+    "rogue renew",
+)
 LIES: Final = {
     "ledgers": (*_COMMON, "rogue again", "false vouching"),
     "files": _COMMON,
@@ -100,6 +129,7 @@ LIES: Final = {
     "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege"),
     "snapshots": ("twins",),
     "disks": (*_COMMON, *OF_THE_PAST),
+    "burials": OF_THE_DEAD,
     "delegations": ("forge", "answer", "claim", "hoarding", "another's lease", "forged passes"),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from qunfs.protocol.model.history import Candidate, Kind, LogicalTimestamp, ReplicaHistory
-from tests.simulation.watched import Change, HistoryChanged
+from tests.simulation.watched import Buried, Change, HistoryChanged, TakenOver
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -34,11 +34,15 @@ def record(world: "World", value: Candidate) -> str:
 def show(world: "World", server: int, changes: Sequence[Change]) -> Iterator[str]:
     """The lines about one commit of a benign server."""
     for change in changes:
+        if isinstance(change, Buried):
+            yield f"s{server} buries {world.name_of(change.obj)}"
+        if isinstance(change, TakenOver):
+            yield f"s{server} learns {world.name_of(change.obj)}: {history(change.new)}"
         if not isinstance(change, HistoryChanged):
             continue
         old, new = change.old, change.new
         name = world.name_of(change.obj)
-        if new.latest.lt > old.latest.lt:
+        if change.is_longer and not change.catches_up:
             if change.obj == new.latest.objects[0]:
                 yield f"s{server} accepts {record(world, new.latest)}"
             yield f"    {name} at s{server}: {history(new)}"

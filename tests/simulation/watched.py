@@ -44,6 +44,11 @@ class HistoryChanged:
         """Whether something was accepted, not only pruned or skipped."""
         return self.new.latest.lt > self.old.latest.lt
 
+    @property
+    def catches_up(self) -> bool:
+        """Whether a record that was missed has become the base, with nothing on it."""
+        return self.is_longer and len(self.new.records) == 1
+
 
 @dataclass(frozen=True, slots=True)
 class TakenOver:
@@ -53,7 +58,14 @@ class TakenOver:
     new: ReplicaHistory
 
 
-Change = VersionAdded | HistoryChanged | TakenOver
+@dataclass(frozen=True, slots=True)
+class Buried:
+    """Only a tombstone is left of an object."""
+
+    obj: int
+
+
+Change = VersionAdded | HistoryChanged | TakenOver | Buried
 
 
 class WatchedStore(VersionStore):
@@ -68,6 +80,8 @@ class WatchedStore(VersionStore):
         """The objects that it was told to bury, in order."""
 
     def bury(self, obj: int) -> None:
+        if not self._is_buried(obj):
+            self.changes.append(Buried(obj))
         super().bury(obj)
         self.burials.append(obj)
 
