@@ -28,6 +28,14 @@ class BuildingMachine(StoreMachine):
         model.held = set(self.store.kept(obj)) - ({ZERO_TIMESTAMP} - model.held)
         assert model.recorded() <= model.held
 
+    def trim(self, obj: int) -> None:
+        self.follow(obj)
+
+    def rest_soon(self, obj: int) -> None:
+        """One that has several grounds rests at once, with a checkpoint."""
+        if not (self.store._known.get(obj) or self.store._load(obj)).apart:
+            super().rest_soon(obj)
+
     def crash(self) -> None:
         super().crash()
         self.buildings: list[Any] = []
@@ -84,7 +92,8 @@ class BuildingMachine(StoreMachine):
         assert {key[:9] for key, _ in rows.scan(b"r", b"t")} <= areas_used
         versions = {key[1:] for key, _ in rows.scan(b"v", b"w")}
         held = {(obj, lt) for obj, model in self.models.items() for lt in model.held - {ZERO_TIMESTAMP}}
-        assert versions == {obj.to_bytes(8, "big") + lt.pack() for obj, lt in held}
+        resting = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(b"q", b"r")}
+        assert versions == {obj.to_bytes(8, "big") + lt.pack() for obj, lt in held if obj not in resting}
 
 
 @pytest.mark.pure
@@ -121,7 +130,7 @@ def test_a_half_built_version_is_nowhere_and_goes_away() -> None:
     assert store.kept(OBJ) == [ZERO_TIMESTAMP]
     assert store.roll(0, 10) == ([], False)
     store.checkpoint()
-    assert [key for key, _ in rows.scan(b"")] == [b"m"]
+    assert [key for key, _ in rows.scan(b"")] == [b"c", b"m"]
 
 
 def test_a_head_that_was_built_and_a_base_that_was_not() -> None:

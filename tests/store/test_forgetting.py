@@ -15,7 +15,7 @@ from qunfs.protocol.store.forgetting import BYTES_PER_KEPT
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
-from tests.support.records import timestamp
+from tests.support.records import barrier_at, timestamp
 
 A, B, C = 2000, 3000, 2**64 - 1
 END = {FINAL_KEY: (77).to_bytes(8, "big")}
@@ -98,6 +98,7 @@ def test_only_a_large_object_keeps_some_old_versions_at_rest(entries, versions) 
     change(store, A, {b"%d" % number: os.urandom(32) for number in range(entries)})
     for _ in range(30):
         change(store, A, {b"k": os.urandom(5000)})
+    store.set_history(A, ReplicaHistory((*store.history(A).records, barrier_at(99, A))))
     before = seen(store, A)
     store.rest([A])
     assert kinds(rows).count("v") == versions

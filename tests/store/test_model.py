@@ -159,15 +159,21 @@ class StoreMachine(RuleBasedStateMachine):
         """Unless it is sure to, the object is used again before it comes to rest."""
         model = self.models[obj]
         if not is_sure:
-            self.store.rest_soon(obj)
+            self.rest_soon(obj)
             return
         self.store.rest([obj])
-        model.held = model.recorded()
+        self.trim(obj)
         for lt in model.held - {ZERO_TIMESTAMP}:
             if self.store.answer(obj, lt) == b"":
                 assert not any(value.endswith(model.answers[lt] or b"none") for value in model.state(lt).values())
                 model.answers[lt] = b""
         self.committed = deepcopy(self.models)
+
+    def rest_soon(self, obj: int) -> None:
+        self.store.rest_soon(obj)
+
+    def trim(self, obj: int) -> None:
+        self.models[obj].held = self.models[obj].recorded()
 
     @rule(obj=objects)
     def ask_for_what_is_gone(self, obj: int) -> None:
@@ -255,7 +261,7 @@ class StoreMachine(RuleBasedStateMachine):
 
 @pytest.mark.pure
 @pytest.mark.parametrize(
-    ("kind", "walks"), [("memory", 50), ("sync", 5), ("async", 10), ("small", 15), ("weighed", 15)]
+    ("kind", "walks"), [("memory", 50), ("sync", 5), ("async", 10), ("small", 15), ("weighed", 30)]
 )
 def test_the_store_agrees_with_plain_copies(kind, walks, medium_of, monkeypatch):
     weighs = kind == "weighed"

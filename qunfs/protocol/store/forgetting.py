@@ -130,7 +130,7 @@ class Forgetting(Holdings):
     def _collect_old(self, known: HeldObject, size: int) -> None:
         """Drop the oldest versions from before the base until those outside the history take no more than a size."""
         tree, base = known.tree, known.history.base.src
-        needed = [tree.versions[lt] for lt in _needed_by(known.history)]
+        needed = {known.head, tree.versions[base]}
         for lt in tree.held[: bisect_left(tree.held, base)]:
             if tree.size - sum([version.size for version in needed]) <= size:
                 return
