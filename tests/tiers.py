@@ -186,6 +186,7 @@ TIERS: Final = {
     "upkeep/test_short_grace.py::test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer": LONG,
     "watching/test_alerts.py": FULL,
     "watching/test_links.py": LONG,
+    "watching/test_litter_seen.py": FULL,
     "watching/test_replicas_seen.py": FULL,
     "watching/test_replicas_seen.py::test_each_reason_for_silence_is_named": LONG,
     "watching/test_work_seen.py": FULL,

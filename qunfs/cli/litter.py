@@ -28,11 +28,11 @@ def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
     return lines
 
 
-def littering(loaded: "Cluster", answers: Sequence[Mapping[str, Any] | None]) -> dict[int, int]:
+def littering(loaded: "Cluster", answers: Sequence[Mapping[str, Any] | None], now_ns: int) -> dict[int, int]:
     """By number, the clients that b+1 replicas say litter much of late, and how many ids that many have counted."""
     from qunfs.protocol.model.quorum import completing
 
-    told, found = [_littering_untrusted(answer or {}) for answer in answers], {}
+    told, found = [_littering_untrusted((answer or {}).get("litter"), now_ns) for answer in answers], {}
     for client in loaded.clients:
         counts = {server: one[client.index] for server, one in enumerate(told) if client.index in one}
         server = completing(loaded.quorums.exceeds_malevolent, sorted(counts, key=counts.__getitem__, reverse=True))
@@ -41,12 +41,11 @@ def littering(loaded: "Cluster", answers: Sequence[Mapping[str, Any] | None]) ->
     return found
 
 
-def _littering_untrusted(answer: Mapping[str, Any]) -> dict[int, int]:
-    accounts, now = answer.get("litter"), answer.get("wall_ns")
-    if not isinstance(accounts, tuple | list) or not isinstance(now, int):
+def _littering_untrusted(accounts: object, now_ns: int) -> dict[int, int]:
+    if not isinstance(accounts, tuple | list):
         return {}
     sound = [one for one in accounts if isinstance(one, tuple | list) and list(map(type, one)) == [int, int, int]]
-    return {client: objects for client, objects, until in sound if until > now}
+    return {client: objects for client, objects, until in sound if until > now_ns}
 
 
 def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
@@ -54,6 +53,6 @@ def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
     lines = []
     for one in litter_objects(loaded, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
-        lines.append(f"client {one['name']} litters: it has left records on {one['objects']:,} ids that hold nothing")
-        lines.append(f"  replicas limit that; to end it, mend the program that uses this name, or: {remove}")
+        lines.append(f"client {one['name']} has littered {one['objects']:,} unused ids; replicas limit that")
+        lines.append(f"  mend the program that uses this name, or: {remove}")
     return lines

@@ -86,7 +86,7 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     waiting = what_is_missing(loaded, replicas)
     behind = older(loaded, answers, records)
     suspected = suspects(loaded, records, replicas, contents.suspects() if contents else ())
-    litter = littering(loaded, answers)
+    litter = littering(loaded, answers, time.time_ns())
     for row in replicas:
         row.pop("suspects", None)  # which is as the replica made it
     if as_json:

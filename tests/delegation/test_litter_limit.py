@@ -156,8 +156,8 @@ def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypat
     cluster = SimpleNamespace(clients=clients, quorums=QUORUMS, directory=Path("c"))
 
     def named():
-        answers = [{**stage.replicas[server].status(), "wall_ns": stage.wall_ns} for server in range(4)]
-        return littering(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)], "wall_ns": 0}])
+        answers = [stage.replicas[server].status() for server in range(4)]
+        return littering(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)]}], stage.wall_ns)
 
     _taken(stage, WAYS["void"], range(1, 600))
     _taken(stage, WAYS["void"], range(1, 500), servers=(1,))

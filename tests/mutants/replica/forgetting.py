@@ -132,4 +132,4 @@ def failing_creations_stay_in_groups() -> None:
 )
 def one_replica_names_a_litterer() -> None:
     """A liar has a correct client removed."""
-    wrap(naming.littering, lambda real, loaded, answers: real(loaded, [*answers[:-1], answers[0]]))
+    wrap(naming.littering, lambda real, loaded, answers, now: real(loaded, [*answers[:-1], answers[0]], now))
