@@ -37,7 +37,7 @@ def prove(store, obj):
 def seen(store, *objects):
     """All that the protocol needs."""
     histories = {obj: store.history(obj) for obj in objects}
-    states = [list(store.open(obj, record.src).scan()) for obj, h in histories.items() for record in h.records]
+    states = [list(store.open(obj, record.src).scan()) for obj, h in histories.items() for record in (h.base, h.head)]
     return histories, states, store.roll(0, 100), store.histories(0, 100), store.ended(0, 100)
 
 
