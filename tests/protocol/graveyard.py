@@ -60,8 +60,8 @@ def getting(obj: int) -> Call:
 class Graveyard(Harness):
     """Six servers, of which one may lie: ``lies`` alters what a server sends.  FILE is there as "f", at all of them."""
 
-    def __init__(self) -> None:
-        super().__init__(threshold(1), REGISTRY, genesis_rows(0, 0, 0o755, 0), clients=range(1, 4))
+    def __init__(self, b: int = 1) -> None:
+        super().__init__(threshold(b, 1, 6), REGISTRY, genesis_rows(0, 0, 0o755, 0), clients=range(1, 4))
         self.lies: dict[int, Callable[[bytes], bytes]] = {}
         self._clients = 0
         self.send(self.request(creating(FILE, b"f")), ALL)

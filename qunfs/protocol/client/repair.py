@@ -34,6 +34,8 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
             gone = yield from find_gone(context, wanted)
             if gone:
                 return gone
+            if need != everything:
+                _forget_histories(context, wanted)
             need = aim = everything  # if a sibling is buried, these no longer need it
             met_tombstone = False
         may_skip_read = progress.has_current_histories()
@@ -159,6 +161,13 @@ class _Progress:
     def _stretch(self) -> int:
         """Back off for longer after a refusal for late timestamps, which only time can cure."""
         return self._context.trust.stretch() if self._too_late else 1
+
+
+def _forget_histories(context: ClientContext, objects: tuple[int, ...]) -> None:
+    """With what a silent server showed long ago, a record that has lost to a buried sibling may look repairable."""
+    for obj in objects:
+        for server in range(context.quorums.n):
+            context.cache.forget(obj, server)
 
 
 def _note_missing_histories(context: ClientContext, objects: frozenset[int]) -> None:

@@ -65,7 +65,8 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
             prepared = None if closed else context.planner.method(operation, frozenset(), 0, live)
             if prepared is None:
                 continue
-        sent_ns = sent_ns or operation.client_time
+        if not sent_ns or operation.client_time < sent_ns:  # the clock may have been set back
+            sent_ns = operation.client_time
         everyone = call.everyone or (retries is not None and retries.asks_everyone())
         outcome, phase = yield from send(context, prepared, _whom_to_ask(context, prepared, call.home), everyone)
         if outcome.done:

@@ -66,6 +66,8 @@ class Burial:
         """Whether the end of the present passes is still to be counted."""
         self.passes = 0
         """How often it has come to the end of the removed objects, and if it was hurried of all."""
+        self.promises = 0
+        """How often an object was closed or buried here.  Others rely on that as on an acceptance."""
         self.outgoing: list[tuple[int, bytes]] = []
 
     @property
@@ -152,6 +154,7 @@ class Burial:
                 witnesses.add_closed(obj, self._server)
             if witnesses.allow_burial(obj):
                 self._store.bury(obj)
+                self.promises += 1
 
     def _close(self, obj: int, shown: Mapping[int, Mapping[int, bytes]], before_ns: int) -> None:
         """Make a final head the base, here and on its siblings, if others show that it is established."""
@@ -166,6 +169,7 @@ class Burial:
         if proven(self._quorums, [ObjectHistorySet.of(obj, histories, mask_of(list(histories)))]).of_version(own.head):
             self._store.set_history(obj, based_on_head(own))
             prove_elsewhere(self._store, (obj,), own.head)
+            self.promises += 1
 
 
 def _page_of(way: _Pass, ahead: list[tuple[int, bool]], more: bool) -> tuple[int, ...]:

@@ -33,16 +33,19 @@ def is_closed(store: StoreView, obj: int, before_ns: int) -> bool:
         return False
 
 
-def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> None:
+def take_missed_removals(store: StoreView, made: Setup, own: list[ReplicaHistory]) -> int:
     """A current METHOD has had no effect: the final versions that it ran on become bases, as if it had built on them.
 
-    No later update brings them to a replica that has missed them.
+    No later update brings them to a replica that has missed them.  Says how many they were.
     """
+    taken = 0
     for place, obj in enumerate(made.candidate.objects):
         record = made.follows[place]
         if own[place].head.src != record.src and removed_at(store.open(obj, record.src)) is not None:
             store.set_history(obj, ReplicaHistory((record,)))
             prove_elsewhere(store, (obj,), record)
+            taken += 1
+    return taken
 
 
 class Witnesses:

@@ -160,11 +160,12 @@ class Learning:
         if len(self._wanted) < _WANTED_MAX:
             self._wanted[obj] = None
 
-    def lacking(self) -> Collection[int] | None:
-        """The objects that are not known; None if there may be others."""
+    def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
+        """Those of some objects, or of all, that are not known; None if there may be others."""
         if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_TOLD:
             return None
-        return {obj for obj in self.unsettled if not self.knows(obj)}
+        objects: Iterable[int] = among if among else self.unsettled
+        return {obj for obj in objects if not self.knows(obj)}
 
     def _worth_noting(self) -> tuple[int, int, int]:
         return self.learnt_to, self.learnt, len(self.unsettled)

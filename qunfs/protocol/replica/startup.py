@@ -103,9 +103,9 @@ class Beginning:
         """Whether this replica knows what it has ever accepted of an object."""
         return self.learning.knows(obj) if self.stage is Stage.LEARNING else self.stage is Stage.WHOLE
 
-    def lacking(self) -> Collection[int] | None:
-        """The objects that this replica does not know; None before it has looked at all that there are."""
-        return self.learning.lacking() if self.stage is Stage.LEARNING else None
+    def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
+        """Those of some objects, or of all, that this replica does not know; None before it has looked at all."""
+        return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
 
     def is_overdue(self) -> bool:
         """Whether it serves although no quorum has noted its latest start in time: an older copy would pass."""

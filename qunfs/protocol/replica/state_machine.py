@@ -331,7 +331,7 @@ class Replica:
         Only for a store that keeps what is committed: else a power cut would make it look old itself.
         """
         self._bare_store.write_notes()
-        accepted = sum([self.counters.get(kind, 0) for kind in (*_COUNTED, "adopted")])
+        accepted = sum([self.counters.get(kind, 0) for kind in (*_COUNTED, "adopted")]) + self._burial.promises
         if self._life is not None:
             accepted += self._life.learning.learnt
             self._life.mark_time(accepted != self._accepted_before, now)
@@ -528,7 +528,7 @@ class Replica:
         run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
-            take_missed_removals(self.store, made, own)
+            self._burial.promises += take_missed_removals(self.store, made, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
         if not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
@@ -723,7 +723,7 @@ class Replica:
     def _recall(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
         if not origin.is_server and not question.objects:
             raise MalformedMessage("a client asked what servers ask each other")
-        lacking = () if self._beginning is None else self._beginning.lacking()
+        lacking = () if self._beginning is None else self._beginning.lacking(question.objects)
         reply = answer_recall(self._bare_store, question, lacking, due_before(self.limits, wall_ns))
         return reply._replace(lives=self._lives.numbers())
 

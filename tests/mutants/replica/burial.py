@@ -11,6 +11,7 @@ from qunfs.protocol.replica import acceptance, closing, execution, learning_rule
 from qunfs.protocol.replica.burial import Burial
 from qunfs.protocol.replica.closing import Witnesses
 from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -18,6 +19,7 @@ from tests.mutants.replica._arguments import Altered
 
 DEAD = "docs/protocol.md, dead objects"
 RULES = "tests/protocol/test_rules_burial.py"
+EDGES = "tests/adversaries/test_burial_edges.py"
 
 
 @mutant("nothing builds on a final version", DEAD, f"{RULES}::test_nothing_builds_on_a_final_version")
@@ -37,7 +39,7 @@ def final_versions_are_built_on() -> None:
 )
 def missed_removals_stay_missed() -> None:
     """A replica that was down believes a removed file to be there."""
-    returns(closing.take_missed_removals, None)
+    returns(closing.take_missed_removals, 0)
 
 
 @mutant("what is left out has no effect", DEAD, f"{RULES}::test_leaving_out_a_live_object_changes_nothing")
@@ -158,3 +160,28 @@ def repairs_cling_to_siblings() -> None:
 def buried_homes_never_ran_anything() -> None:
     """An update that took effect is reported as stale."""
     returns(gone.require_never_run, None)
+
+
+@mutant(
+    "a repair starts over from fresh histories",
+    DEAD,
+    f"{EDGES}::test_what_a_server_showed_before_it_went_down_ties_no_directory_to_a_buried_file",
+)
+def old_histories_ask_for_siblings() -> None:
+    """A record that has lost looks repairable for as long as a server is down."""
+    returns(repair._forget_histories, None)
+
+
+@mutant(
+    "closing counts as accepting",
+    DEAD,
+    f"{EDGES}::test_a_copy_of_a_disk_from_before_it_closed_an_object_is_found_out",
+)
+def closing_marks_no_time() -> None:
+    """A copy of the disk from before passes for the disk."""
+
+    def without_promises(real, replica, now):
+        replica._burial.promises = 0
+        return real(replica, now)
+
+    wrap(Replica.mark_time, without_promises)
