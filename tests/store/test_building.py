@@ -130,7 +130,7 @@ def test_a_half_built_version_is_nowhere_and_goes_away() -> None:
     assert store.kept(OBJ) == [ZERO_TIMESTAMP]
     assert store.roll(0, 10) == ([], False)
     store.checkpoint()
-    assert [key for key, _ in rows.scan(b"")] == [b"c", b"m"]
+    assert [key for key, _ in rows.scan(b"")] == [b"m"]
 
 
 def test_a_head_that_was_built_and_a_base_that_was_not() -> None:

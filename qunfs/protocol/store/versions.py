@@ -130,7 +130,7 @@ class VersionStore(Forgetting):
         expected = FORMAT + digest
         found = self._rows.get(_META)
         if found is None:
-            self._rows.apply([(_META, expected), self._census.row(), *initial])
+            self._rows.apply([(_META, expected), *initial])
         elif found in (RELEASED_FORMAT + digest, _FORMAT_BEFORE + digest):
             if found.startswith(RELEASED_FORMAT):
                 self._rows = ReleasedRows(rows, _META, expected)
