@@ -12,6 +12,8 @@ from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Recall, Status
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from qunfs.protocol.replica.startup import Outdated, Stage
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.versions import VersionStore
@@ -25,14 +27,14 @@ CLIENT = Origin(False, 1, 1)
 
 def let_start(yard: Graveyard) -> None:
     for _ in range(20):
-        for server in ALL:
+        for server in yard.stores:
             yard.run(server, 0.5)
             yard.replicas[server].news()
 
 
-def started() -> Graveyard:
-    yard = Graveyard()
-    for server in ALL:
+def started(quorums=None) -> Graveyard:
+    yard = Graveyard(quorums)
+    for server in yard.stores:
         yard.replicas[server].begin()
     let_start(yard)
     return yard
@@ -45,7 +47,7 @@ def accepted(yard: Graveyard, kind: Kind, objects, shown, to) -> None:
 
 def test_what_a_server_showed_before_it_went_down_ties_no_directory_to_a_buried_file() -> None:
     """A link has lost.  Server 4 still holds it, and the client remembers it of server 5: it looks repairable."""
-    yard, others = Graveyard(b=0), (0, 1, 2, 3, 5)
+    yard, others = Graveyard(threshold(0, 1, 6)), (0, 1, 2, 3, 5)
     making = call("dir.mkdir", (ROOT, DIRECTORY), (ROOT, b"d", DIRECTORY, changes_of(sattr3())), [DIRECTORY])
     yard.send(yard.request(making), ALL)
     yard.send(yard.request(call("dir.link", (DIRECTORY, FILE), (FILE, DIRECTORY, b"g"))), [4, 5])
@@ -159,3 +161,40 @@ def test_odd_replies_of_a_liar_neither_bury_nor_hold_up(changes) -> None:
     assert (yard.buried(OTHER), yard.buried()) == ([*ALL], [])
     assert yard.update(touching(OTHER)).status is nfsstat3.NFS3ERR_STALE
     assert yard.update(touching(FILE)).ok
+
+
+SYSTEMS = {
+    "b=0": threshold(0, 1),
+    "b=2": threshold(2),
+    "t=2 b=1": threshold(1, 2),
+    "groups": recursive_threshold([(0, 1), (0, 1)]),
+}
+
+
+@pytest.mark.parametrize("buriers", ["one", "all"])
+@pytest.mark.parametrize("name", SYSTEMS)
+def test_a_dead_file_stays_dead_and_its_directory_alive_through_lost_disks_and_faults(name, buriers) -> None:
+    """Three that have closed it lose their disks in turn.  Then t of them fail: the liars show the file as it was."""
+    quorums = SYSTEMS[name]
+    yard, closers = started(quorums), quorums.completion(0)
+    alive = [deepcopy(yard.stores[server]) for server in closers]
+    yard.send(yard.request(removing(FILE, b"f"), closers), closers)
+    yard.now += HOUR_S
+    yard.sweep(closers if buriers == "one" else closers * 2)
+    assert yard.buried() == (closers[-1:] if buriers == "one" else sorted(closers))
+    for server in closers[:3]:
+        yard.now += 30
+        yard.start(server).begin()
+        let_start(yard)
+        assert "stage" not in yard.replicas[server].status()
+        assert server in yard.closed() + yard.buried()
+    for server in closers[: quorums.b]:
+        yard.replicas[server].store = yard.replicas[server]._reader.store = alive[server]
+        yard.lies[server] = altering_recalls(histories=(), closed=())
+    yard.down = set(closers[quorums.b : quorums.t])
+    client = yard.client()
+    for server in set(yard.stores) - yard.down:
+        client.receive(server, yard.replicas[server].greeting(), yard.now)
+    assert yard.query(getting(FILE), client=client)[0].status is nfsstat3.NFS3ERR_STALE
+    assert yard.update(creating(FILE, b"g"), client).status is nfsstat3.RETRY
+    assert yard.update(creating(OTHER, b"f"), client).ok

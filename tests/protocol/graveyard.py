@@ -20,7 +20,7 @@ from qunfs.protocol.model.messages import UpdateReply
 from qunfs.protocol.model.operation import Call, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.replica.closing import due_before, is_closed
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.support.harness import CREDENTIALS, Harness
@@ -60,11 +60,11 @@ def getting(obj: int) -> Call:
 class Graveyard(Harness):
     """Six servers, of which one may lie: ``lies`` alters what a server sends.  FILE is there as "f", at all of them."""
 
-    def __init__(self, b: int = 1) -> None:
-        super().__init__(threshold(b, 1, 6), REGISTRY, genesis_rows(0, 0, 0o755, 0), clients=range(1, 4))
+    def __init__(self, quorums: QuorumSystem | None = None) -> None:
+        super().__init__(quorums or threshold(1), REGISTRY, genesis_rows(0, 0, 0o755, 0), clients=range(1, 4))
         self.lies: dict[int, Callable[[bytes], bytes]] = {}
         self._clients = 0
-        self.send(self.request(creating(FILE, b"f")), ALL)
+        self.send(self.request(creating(FILE, b"f"), self.quorums.completion(0)), self.stores)
 
     def step(self, server: int, origin: Origin, payload: bytes) -> list[Send]:
         lie = self.lies.get(server, bytes)
@@ -116,7 +116,7 @@ class Graveyard(Harness):
     def client(self) -> Client:
         self._clients += 1
         client = self.new_client(Identity(2, bytes([self._clients]) * 16), Random(self._clients))
-        self.connect(client, [server for server in ALL if server not in self.down])
+        self.connect(client, [server for server in self.stores if server not in self.down])
         return client
 
     def ask(self, server: int, payload: bytes) -> list[bytes]:
