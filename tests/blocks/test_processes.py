@@ -208,5 +208,5 @@ def test_a_block_server_comes_and_goes_with_its_replica():
         assert not processes.wait_gone([pid], 60)
         (disk / "index.db").write_bytes(b"damaged" * 1000)
         assert "1 block server listens" in qunfs("up", where).stderr
-        processes.stop(loaded, [0])
+        assert qunfs("down", where).returncode == 0
         assert not processes_of(where)

@@ -1,5 +1,8 @@
 """No client can have a dead writer's commit established after gc has found the file without it."""
 
+from contextlib import suppress
+from dataclasses import replace
+
 import pytest
 
 from qunfs.fsck import census
@@ -10,6 +13,7 @@ from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.classify import Request
+from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
 from qunfs.protocol.model.messages import Listed, Reply, RollReply
 from qunfs.protocol.model.packing import pack
@@ -56,6 +60,21 @@ async def test_a_copy_that_was_held_back_under_a_barrier_revives_nothing() -> No
     assert yard.send(yard.repair(Kind.COPY, yard.view(obj, range(5))), [0, 1]) == [0, 1]
     roots, _ = await yard.survey(settle=True)
     assert await root_after(yard, obj, held_back) == roots[obj]
+
+
+async def test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace() -> None:
+    yard = Yard()
+    obj = await written(yard)
+    for replica in yard.replicas.values():
+        replica.limits = replace(replica.limits, commit_within_s=10.0)
+
+    async def root_with_blocks_of(age_s: int) -> bytes:
+        with suppress(WrongClock):
+            await yard.service.commit(SUPERUSER, obj, sattr3(size=1), None, NEW, yard.wall_ns - age_s * 10**9)
+        return (await yard.service.contents(SUPERUSER, obj))[2]
+
+    assert await root_with_blocks_of(11) == OLD
+    assert await root_with_blocks_of(9) == NEW
 
 
 async def test_a_barrier_that_all_hold_is_no_rest() -> None:

@@ -40,8 +40,7 @@ def client_time_unchecked() -> None:
 @mutant(
     "a commit comes within half the grace",
     "docs/contents-upkeep.md, why nothing in use is deleted",
-    "tests/upkeep/test_short_grace.py::test_a_commit_that_comes_after_its_blocks_were_collected_fails",
-    quick=False,
+    "tests/upkeep/test_revival.py::test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace",
 )
 def overdue_commits_are_taken() -> None:
     """A slow writer's file names blocks that are gone."""
