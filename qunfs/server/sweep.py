@@ -60,7 +60,7 @@ class Sweep:
                 self._begin(now)
             else:
                 is_late = not self.is_hurried and now > self._began + self._pass_s()
-                self._slice(self._after, now + max(SLICE_S, min(now - self._ended, _LATE_SLICE_S) if is_late else 0))
+                self._slice(self._after, now + max(SLICE_S, min(now - self._ended, _LATE_SLICE_S) if is_late else 0.0))
         end = self._ended = time.monotonic()
         self._slice_s_max = max(self._slice_s_max, end - now)
         earliest = end if self.is_hurried else end + (end - now)  # requests get at least half of the time

@@ -11,6 +11,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.store import holdings
 from qunfs.protocol.store.forgetting import BYTES_PER_KEPT
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.version_tree import Version
@@ -292,3 +293,14 @@ def test_what_leaves_the_cache_is_freed_without_a_search_for_garbage() -> None:
         assert sum(isinstance(thing, Version) for thing in gc.get_objects()) - before <= 30
     finally:
         gc.enable()
+
+
+@pytest.mark.pure
+def test_reading_many_objects_at_rest_fills_the_cache_no_further_than_its_bound(monkeypatch) -> None:
+    monkeypatch.setattr(holdings, "CACHED_OBJECTS", 10)
+    store = VersionStore(MemoryRows(), {})
+    heads = {obj: change(store, obj, {b"a": b"%d" % obj}) for obj in range(1, 50)}
+    store.rest(heads)
+    for obj, head in heads.items():
+        assert store.open(obj, head).get(b"a") == b"%d" % obj
+    assert len(store._known) == 10

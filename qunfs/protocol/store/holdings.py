@@ -52,8 +52,10 @@ from qunfs.protocol.store.version_tree import (
 Genesis = Mapping[int, Mapping[bytes, bytes]]
 """The initial state of the few objects that have one."""
 
-CACHED_VERSIONS: Final = 50_000
-"""Versions, over all objects, whose place in the tree is held in memory: some 60 MB of objects with one each."""
+CACHED_VERSIONS: Final = 150_000
+"""Versions, over all objects, whose place in the tree is held in memory: some 50 MB."""
+CACHED_OBJECTS: Final = 20_000
+"""Objects held in memory: some 40 MB besides their versions."""
 UNLOGGED_BYTES: Final = 1024
 """So much in memory that is not in the log counts as one more row that waits."""
 _UNMADE_MAX: Final = 64
@@ -104,8 +106,7 @@ class Holdings:
             return known
         self._known[obj] = self._eviction_queue[obj] = known
         self._cached += len(known.tree.held) + known.ballast
-        if self._cached > self._cached_max:
-            self._forget(known)
+        self._forget(known)
         return known
 
     def _read(self, obj: int) -> HeldObject:
@@ -119,9 +120,9 @@ class Holdings:
             raise self._damage(obj) from error
 
     def _forget(self, spared: HeldObject | None) -> None:
-        """Let go of objects that have not been opened for long, until few enough versions are held."""
+        """Let go of objects that have not been opened for long, until few enough are held."""
         queue = self._eviction_queue
-        while self._cached > self._cached_max and len(queue) > 1:
+        while len(queue) > CACHED_OBJECTS or (self._cached > self._cached_max and len(queue) > 1):
             known = queue[next(iter(queue))]
             if known.used or known is spared:
                 known.used = False

@@ -20,7 +20,7 @@ from qunfs.protocol.store.layout import AT_REST, BURIED, HEADER, ID_END, PACKED,
 from qunfs.protocol.store.resting import unpack_resting
 from qunfs.protocol.store.version_tree import VersionTree, flattened, record_parent
 
-_BYTES_PER_VERSION: Final = 1024
+_BYTES_PER_VERSION: Final = 350
 """About what the place of a version takes in memory."""
 
 
@@ -94,5 +94,5 @@ def _from_one_row(obj: int, prefix: bytes, row: bytes) -> HeldObject:
         known.record(head, base.wire, answers[0], flattened({key: (old, state.get(key)) for key, old in back.items()}))
     known.rows.update(state)
     known.lies = IN_ONE_ROW
-    known.ballast = 1 + len(state) // 8 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
+    known.ballast = len(state) // 3 + (tree.size + sum([len(v) for v in state.values()])) // _BYTES_PER_VERSION
     return known
