@@ -99,6 +99,7 @@ class BurialsWorld(DisksWorld):
     ROGUE = GraveRobber
     LIAR = GraveLiar
     SERVER = Sexton
+    MARK_EVERY_S = 3.0
     oracles: BurialOracles
 
     # ---- making it
@@ -122,6 +123,8 @@ class BurialsWorld(DisksWorld):
         self.think_s = self._graves.choice((0.005, 0.03, 0.1))
         self._fault_every_s = max(self._fault_every_s, 0.01)
         self.rates["rogue"] = self._graves.choice((0, 0.1, 0.5))
+        for fault in ("crash in batch", "crash after commit", "server crash"):  # a start costs as much as ten updates
+            self.rates[fault] /= 2
         self._sweep_s = self._graves.choice((0.003, 0.03, 0.2))
 
     def _make_servers(self) -> None:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, ReplicaHistory, copy
+from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, ReplicaHistory, copy, method
 from qunfs.protocol.model.messages import (
     TOMBSTONE,
     QueryReply,
@@ -35,6 +35,7 @@ class GraveLiar(LifeLiar):
         super()._choose_character()
         chance = self.chance
         self.tales = tuple(tale for tale in TALES if chance.random() < 0.4) or ("false closings",)
+        self._restless /= 10  # each life costs a message from everybody to everybody
         self._is_two_faced = chance.random() < 0.3
         """Whether it tells each asker a tale of its own, and sticks to it."""
         self._withholds = chance.random() < 0.4
@@ -82,6 +83,9 @@ class GraveLiar(LifeLiar):
 
     def _forged(self, true: Candidate) -> Candidate:
         """A record of the same version that nobody has accepted: as early as can be, or late."""
+        if self.chance.random() < 0.5:
+            later = self._forger.record(true.whole[0]).lt
+            return method(true.src, true.whole, true.bot, cur=(later,) * len(true.whole))
         time = true.src.time + self.chance.choice((1, 1, 2, 1 << 40))
         lt = true.src._replace(time=time, digest=self.chance.choice((bytes(32), self.chance.randbytes(32))))
         before = (true.src,) * len(true.whole)

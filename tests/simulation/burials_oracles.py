@@ -40,6 +40,14 @@ class BurialOracles(Oracles):
         self.seen["burials"] += 1
         self.graves.add(obj)
 
+    def _taken_over(self, server: int, change: TakenOver) -> None:
+        """A record that only liars had may name other objects and any conditions, and the learner would vouch for it."""
+        for record in change.new.records:
+            is_own = record.lt.client == 0 and record.objects == (change.obj,) and self.is_final(change.obj, record.src)
+            if record != ZERO and record not in self.acceptors and not is_own:
+                raise Violation(f"forgery: s{server} has taken over {record}, which no benign server had accepted")
+        super()._taken_over(server, change)
+
     # ---- resurrection
 
     def _accepted(self, server: int, record: Candidate) -> None:

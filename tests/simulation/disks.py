@@ -34,7 +34,6 @@ STRAINED: Final = 0.5
 REPLACED: Final = 0.5
 """The share of runs with liars in which one is replaced at the end."""
 TRUCE_AFTER_S: Final = 1.0
-MARK_EVERY_S: Final = 0.3
 COPIES_KEPT: Final = 5
 WHOLE_WITHIN_S: Final = 60.0
 """How long a server may take to learn what it lacks once nothing is in its way."""
@@ -153,6 +152,7 @@ class DisksWorld(World):
 
     SERVER = Forgetful
     LIAR = LifeLiar
+    MARK_EVERY_S = 0.3
 
     # ---- making it
 
@@ -164,7 +164,7 @@ class DisksWorld(World):
         self._liars = [server for server in self.servers if isinstance(server, LifeLiar)]
         for server in self._forgetful:  # one that is late has no part in what the others have begun without it
             self.oracles.forgotten[server.index] = set(self.oracles.objects)
-            self.clock.after(MARK_EVERY_S, lambda server=server: self._mark_time(server))
+            self.clock.after(self.MARK_EVERY_S, lambda server=server: self._mark_time(server))
         is_strained = len(self._liars) >= self.quorums.t or self._disks.random() < STRAINED
         self._lost_max = self.quorums.t - (0 if is_strained else len(self._liars))
 
@@ -204,7 +204,7 @@ class DisksWorld(World):
         if self._faults_on:
             server.copy_disk()
         server.mark_time()
-        self.clock.after(MARK_EVERY_S, lambda: self._mark_time(server))
+        self.clock.after(self.MARK_EVERY_S, lambda: self._mark_time(server))
 
     # ---- losing disks
 
