@@ -149,6 +149,8 @@ TIERS: Final = {
     "released/test_clusters.py::test_the_dump_loads_whole": LONG,
     "released/test_replicas.py::test_killed_while_it_opens_and_shrinks_it_opens_again": FULL,
     "released/test_replicas.py::test_what_it_had_shrinks_to_one_row_for_each_object": FULL,
+    "simulation/test_burials.py::test_many_seeds_walk_every_path": LONG,
+    "simulation/test_burials.py::test_the_oracles_notice": LONG,
     "simulation/test_commands.py": LONG,
     "simulation/test_delegations.py::test_delegations_keep_their_promises": FULL,
     "simulation/test_delegations.py::test_the_oracles_notice": LONG,

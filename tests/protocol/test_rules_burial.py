@@ -10,7 +10,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.group import Group, as_member
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
-from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.messages import TOMBSTONE, Recall, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Call, Code
 from qunfs.protocol.model.parsing import parse_reply_untrusted
@@ -38,11 +38,11 @@ def yard() -> Graveyard:
     return Graveyard()
 
 
-def together(yard: Graveyard, method: str, *calls: Call) -> Call:
+def together(yard: Graveyard, kind: str, *calls: Call) -> Call:
     group = Group()
     for one in calls:
         assert group.add(as_member(one, yard.wall_ns), one.fresh)
-    return group.call(method)
+    return group.call(kind)
 
 
 def altering_recalls(**changes):
@@ -204,6 +204,29 @@ def test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried(ya
             yard.replicas[server].news()
     assert "stage" not in yard.replicas[3].status()
     assert 3 in (yard.buried() if len(buriers) > 1 else yard.closed())
+    yard.sweep()
+    assert yard.buried() == [*ALL]
+
+
+def test_a_learner_takes_no_record_from_a_liar_that_has_closed(yard) -> None:
+    """Server 0 shows the removal with other conditions.  A learner that held that would vouch for it."""
+    for server in ALL:
+        yard.replicas[server].begin()
+    for server in [*ALL, *ALL]:
+        yard.run(server, 1.0)
+    buried_at_one(yard)
+    true = yard.history(0, FILE).base
+    forged = method(true.lt, true.objects, true.lt_co, cur=(true.lt._replace(time=99),) * 2)
+    yard.stores[0].set_history(FILE, ReplicaHistory((forged,)))
+    yard.start(3).begin()
+    for _ in range(20):
+        for server in ALL:
+            yard.run(server, 0.5)
+            yard.replicas[server].news()
+    learnt = yard.history(3, FILE).base
+    assert learnt != forged
+    assert (learnt.segment, learnt.objects) == (true.segment, (FILE,))
+    assert yard.query(getting(FILE))[0].status is STALE
     yard.sweep()
     assert yard.buried() == [*ALL]
 

@@ -71,6 +71,8 @@ class GraveLiar(LifeLiar):
 
     def _said(self, tale: str, obj: int, hides: bool) -> bytes:
         oracles = self.world.oracles
+        if obj not in oracles.objects:
+            return ZERO_HISTORY.wire
         if hides:
             return self.chance.choice((ZERO_HISTORY, self._forger.archived(obj))).wire
         if tale == "false tombstones":

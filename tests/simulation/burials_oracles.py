@@ -41,7 +41,7 @@ class BurialOracles(Oracles):
         self.graves.add(obj)
 
     def _taken_over(self, server: int, change: TakenOver) -> None:
-        """A record that only liars had may name other objects and any conditions, and the learner would vouch for it."""
+        """A record that only liars had may have any conditions, and the learner would vouch for it."""
         for record in change.new.records:
             is_own = record.lt.client == 0 and record.objects == (change.obj,) and self.is_final(change.obj, record.src)
             if record != ZERO and record not in self.acceptors and not is_own:

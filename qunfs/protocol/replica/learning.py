@@ -331,7 +331,8 @@ class Learning:
                 self._store.bury(obj)
                 continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
-            settled = found_closed(self._quorums, histories, witnesses.closed(obj)) or self._settled(obj, histories)
+            closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
+            settled = closed or self._settled(obj, histories)
             if settled is not None:
                 found[obj] = settled
         for obj in ids:

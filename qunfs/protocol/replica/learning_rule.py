@@ -4,10 +4,12 @@ docs/protocol.md, "Learning anew", has the argument.
 """
 
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import NamedTuple
 
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import (
+    DIGEST_BYTES,
     ZERO,
     ZERO_HISTORY,
     Candidate,
@@ -15,9 +17,11 @@ from qunfs.protocol.model.history import (
     LogicalTimestamp,
     ReplicaHistory,
     Segment,
+    copy,
     parse_history_untrusted,
 )
-from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.protocol.model.removal import pack_ids
 from qunfs.protocol.replica.acceptance import based_on_head
 
 
@@ -76,24 +80,30 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
     return None
 
 
-def found_closed(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], closers: int) -> Found | None:
-    """The final version of an object, if more servers than can lie have closed it.  Others may have buried it.
-
-    Its earliest record is taken, so that a liar cannot choose a late time.
-    """
+def found_closed(
+    quorums: QuorumSystem, obj: int, histories: Mapping[int, ReplicaHistory], closers: int
+) -> Found | None:
+    """The final version of an object, if more servers than can lie have closed it.  Others may have buried it."""
     holders: dict[Segment, int] = {}
     for server, history in histories.items():
         if closers >> server & 1:
-            holders[history.base.segment] = holders.get(history.base.segment, 0) | 1 << server
-    for servers in holders.values():
-        if quorums.exceeds_malevolent(servers):
-            record = min([histories[server].base for server in servers_of(servers)], key=_by_time)
-            return Found(ReplicaHistory((record,)), servers, True)
+            segment = history.base.segment
+            holders[segment] = holders.get(segment, 0) | 1 << server
+            if quorums.exceeds_malevolent(holders[segment]):
+                hosts = mask_of([s for s, other in histories.items() if other.base.segment == segment])
+                return Found(ReplicaHistory((_renewal(obj, history.base),)), hosts, True)
     return None
 
 
-def _by_time(record: Candidate) -> LogicalTimestamp:
-    return record.lt
+def _renewal(obj: int, shown: Candidate) -> Candidate:
+    """A record of the same version, made of its segment only: each closer may have another, and any may be a liar's.
+
+    It follows a barrier that nobody has, so nobody can be made to adopt it.
+    """
+    version = shown.src
+    digest = blake2b(version.digest + pack_ids((obj,)), digest_size=DIGEST_BYTES).digest()
+    barrier = LogicalTimestamp(version.time, 1, 0, digest)
+    return copy(LogicalTimestamp(version.time + 1, 0, 0, digest), (obj,), (version,), (barrier,), shown)
 
 
 def newest_established(found: Found) -> LogicalTimestamp:

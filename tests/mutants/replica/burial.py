@@ -130,6 +130,12 @@ def learners_ignore_closers() -> None:
     returns(learning_rule.found_closed, None)
 
 
+@mutant("a learner renews what is closed", DEAD, f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed")
+def learners_take_a_closers_record() -> None:
+    """A correct server holds, and vouches for, a record that a liar has made up."""
+    replace(learning_rule._renewal, lambda _obj, shown: shown)
+
+
 @mutant("b+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")
 def one_witness_is_enough() -> None:
     """A liar makes a file vanish."""
@@ -185,3 +191,34 @@ def closing_marks_no_time() -> None:
         return real(replica, now)
 
     wrap(Replica.mark_time, without_promises)
+
+
+SIMULATED = "tests/simulation/test_burials.py::test_a_few_seeds_bury_and_break_no_rule"
+
+
+@mutant("a tombstone stays", DEAD, SIMULATED, quick=False)
+def dead_objects_are_erased() -> None:
+    """Nothing is left of an object that a quorum has closed, so its id can be made again."""
+
+    def erase(real, store, obj):
+        real(store, obj)
+        del store._buried[obj][0]
+        store.checkpoint()
+
+    wrap(VersionStore._bury, erase)
+
+
+@mutant("closing comes before burial", DEAD, SIMULATED, quick=False)
+def buried_without_closing() -> None:
+    """An object is buried as soon as a quorum shows its removal, and its directory may be stuck."""
+
+    def close(real, burial, obj, *rest):
+        store = burial._store
+        burial._store = Altered(store, set_history=lambda obj, _history: store.bury(obj))
+        try:
+            real(burial, obj, *rest)
+        finally:
+            burial._store = store
+
+    wrap(acceptance.prove_elsewhere, lambda real, store, *rest: isinstance(store, Altered) or real(store, *rest))
+    wrap(Burial._close, close)
