@@ -1,197 +1,57 @@
-"""A run in which ledgers are made, put to rest, removed and buried within moments, while disks are lost.
+"""Runs with burials: of ledgers while disks are lost, or of files and directories.  Clients go on naming the dead."""
 
-Clients go on naming the dead.  At the end a lone client must get an answer about every object, every server must be
-whole, and what may be buried must be.
-"""
-
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from qunfs.protocol.model.history import ZERO_HISTORY
-from qunfs.protocol.replica.closing import is_closed
-from tests.simulation.burials_clients import GraveRobber, Mourner
-from tests.simulation.burials_liars import GraveLiar
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.model.errors import OutcomeUnknown
+from tests.simulation.burials_clients import GraveRobber, Mourner, lose_answer
+from tests.simulation.burials_liars import GraveAndLifeLiar, GraveLiar
 from tests.simulation.burials_oracles import BurialOracles
+from tests.simulation.burials_world import Burying, Sexton
 from tests.simulation.disks import DisksWorld, Forgetful
+from tests.simulation.files import FilesClient, FilesWorld
+from tests.simulation.files_journal import TreeOracles
+from tests.simulation.files_rogue import FilesRogue
 from tests.simulation.journal import Journal
-from tests.simulation.oracles import Violation
-from tests.simulation.watched import Change, VersionAdded
-from tests.simulation.world import ROGUES
+from tests.simulation.world import Plan, World
 
-BURY_AFTER_S: Final = (0.001, 0.02, 0.3)
-SKEWS: Final = (0.0, 0.01, 0.01, 1.0)
-"""The part of the usual two seconds by which clocks may be off."""
-LOSING: Final = 0.6
-"""The share of runs in which disks are lost."""
-ABSENT: Final = 0.3
-"""The share of runs in which a server is off for many times ``bury_after``."""
-SWEEPS: Final = 3
-"""How often each server sweeps after a removal: to close, to bury, and in case it was early."""
-BURIED_WITHIN_S: Final = 30.0
-_END_OF_TIME_NS: Final = 1 << 63
+OF_FILES: Final = 5
+"""Every fifth seed runs on a file system."""
+LOSING: Final = 0.7
+"""The share of runs on ledgers in which disks are lost."""
 
 
-class Sexton(Forgetful):
-    """A benign server that sweeps when it is told to."""
-
-    is_absent = False
-
-    def __init__(self, world, index, keys):
-        super().__init__(world, index, keys)
-        self.skew_s *= world.skews
-
-    def sweep(self, hurried: bool) -> None:
-        """What its driver does every second, or ``qunfs compact`` has it do."""
-        if self.up:
-            if hurried:
-                self.replica.hurry()
-            self._conclude(self.replica.sweep(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)))
-
-    def rest(self, objects: Sequence[int], at_once: bool) -> None:
-        """Have objects rest now, or with the next checkpoint unless they are used before."""
-        if not self.up or self._is_copy:
-            return
-        self.store.flush()
-        for obj in objects:
-            self.store.rest_soon(obj)
-        if at_once:
-            self.world.seen["rests"] += self.store.about_to_rest()
-            self.store.rest(objects)
-            if self.chance.random() < 0.3:
-                self.check_kept()
-
-    def holds(self, obj: int) -> bool:
-        """Whether it has rows of an object other than a tombstone."""
-        return not self.store._is_buried(obj) and self.store.history(obj) != ZERO_HISTORY
-
-    def go_away(self, seconds: float) -> None:
-        """Be off for long."""
-        self.is_absent = True
-        self.world.seen["long absences"] += 1
-        if self.up:
-            self.crash()
-        self.world.clock.after(seconds, self.come_back)
-
-    def come_back(self) -> None:
-        self.is_absent = False
-        self.restart()
-
-    def restart(self) -> None:
-        if not self.is_absent:
-            super().restart()
-
-    def is_faulty(self) -> bool:
-        return self.is_absent or super().is_faulty()
-
-    def _check_held(self, objects) -> None:
-        super()._check_held(objects)
-        for obj in objects:
-            if is_closed(self.store, obj, _END_OF_TIME_NS) and not self.world.oracles.is_dead(obj):
-                raise Violation(f"burial: {self.address} closes {obj:x}, whose removal is not established")
+def with_burials(plan: Plan, trace: Callable[[str], None] | None = None) -> World:
+    """The run of a seed."""
+    return (LedgerBurials if plan.seed % OF_FILES else FileBurials)(plan, trace)
 
 
-class BurialsWorld(DisksWorld):
-    """Such a run."""
+class ForgetfulSexton(Sexton, Forgetful):
+    """A benign server that may lose its disk as well."""
 
-    CLIENT = Mourner
-    ROGUE = GraveRobber
-    LIAR = GraveLiar
-    SERVER = Sexton
+
+class LedgerBurials(Burying, DisksWorld):
+    """At the end a lone client must get an answer about every ledger, and every server must be whole."""
+
+    CLIENT, ROGUE, LIAR, SERVER = Mourner, GraveRobber, GraveAndLifeLiar, ForgetfulSexton
     MARK_EVERY_S = 3.0
-    oracles: BurialOracles
-
-    # ---- making it
 
     def _make_objects(self) -> None:
-        chance = self._graves = Random(f"{self.seed} graves")
+        chance = self.chance
         self.objects = self.ledgers = sorted(chance.getrandbits(61) + 1 for _ in range(chance.choice((3, 4, 5, 6))))
         self.counters = []
         self.immortals = chance.sample(self.ledgers, chance.choice((1, 1, 2)))
-        self.limits = replace(self.limits, bury_after_s=chance.choice(BURY_AFTER_S))
-        self.skews = chance.choice(SKEWS)
-        self._removals: set[Any] = set()
-        self._robbed: set[int] = set()
 
     def _make_oracles(self) -> None:
         self.oracles = BurialOracles(self.quorums, self.objects, self._choose_liars())
         self.journal = Journal(self.oracles, ())
 
-    def _make_weather(self) -> None:
-        super()._make_weather()
-        self.think_s = self._graves.choice((0.005, 0.03, 0.1))
-        self._fault_every_s = max(self._fault_every_s, 0.01)
-        self.rates["rogue"] = self._graves.choice((0, 0.1, 0.5))
-        for fault in ("crash in batch", "crash after commit", "server crash"):  # a start costs as much as ten updates
-            self.rates[fault] /= 2
-        self._sweep_s = self._graves.choice((0.003, 0.03, 0.2))
-
     def _make_servers(self) -> None:
         super()._make_servers()
-        chance = self._graves
-        if self.plan.levels or chance.random() >= LOSING:
+        if self.plan.levels or self._graves.random() >= LOSING:
             self._lost_max = 0
-        if chance.random() < ABSENT:
-            server, seconds = chance.choice(self._forgetful), chance.choice((0.5, 2.0, 8.0))
-            self.clock.after(chance.uniform(0.1, 0.4), lambda: self._faults_on and server.go_away(seconds))
-        self.clock.after(self.think_s, self._meddle)
-
-    def _make_clients(self) -> None:
-        super()._make_clients()
-        self.rogues = self.rogues or [self.ROGUE(self, ROGUES)]
-        self._operations_wanted = min(self._operations_wanted, 30)
-
-    # ---- resting and sweeping
-
-    def _meddle(self) -> None:
-        if not self._faults_on:
-            return
-        chance = self._graves
-        server = chance.choice(self._forgetful)
-        if chance.random() < 0.1:
-            server.sweep(hurried=chance.random() < 0.5)
-        else:
-            server.rest(chance.sample(self.objects, chance.randint(1, len(self.objects))), chance.random() < 0.7)
-        self.clock.after(chance.expovariate(1 / self.think_s), self._meddle)
-
-    def committed(self, server: int, changes: Sequence[Change]) -> None:
-        super().committed(server, changes)
-        for change in changes:
-            if isinstance(change, VersionAdded) and self.oracles.is_final(change.obj, change.lt):
-                self._have_all_sweep(change.lt)
-        for obj in sorted(self.oracles.graves - self._robbed):
-            self._robbed.add(obj)
-            self.clock.after(self._graves.expovariate(1 / self._sweep_s), self._rob)
-
-    def _have_all_sweep(self, removal: Any) -> None:
-        """Some moments after a removal has begun, whatever becomes of it."""
-        if removal in self._removals:
-            return
-        self._removals.add(removal)
-        chance = self._graves
-        for server in self._forgetful:
-            delay = self.limits.bury_after_s + self.skews * chance.choice((1, 4))
-            for _ in range(SWEEPS):
-                delay += chance.expovariate(1 / self._sweep_s) + 2 * self.network.weather.delay_s
-                self.clock.after(delay, lambda server=server: self._sweep(server))
-
-    def _sweep(self, server: Sexton) -> None:
-        """Not if it has buried all that is dying: that would only cost time."""
-        dying = {obj for obj, version in self.oracles.states if version in self._removals}
-        if not all(obj in self.oracles.buried[server.index] or obj in self.immortals for obj in dying):
-            server.sweep(hurried=self._graves.random() < 0.5)
-
-    def _rob(self) -> None:
-        if self._faults_on:
-            self._graves.choice(self.rogues).rob()
-
-    # ---- the end
-
-    def _calm(self) -> None:
-        for server in self._forgetful:
-            server.is_absent = False
-        super()._calm()
 
     def _tasks(self, chance: Random) -> Sequence[tuple[Any, ...]]:
         tasks = [(chance.choice(("append", "append", "fetch")), (obj,)) for obj in self.objects]
@@ -202,22 +62,44 @@ class BurialsWorld(DisksWorld):
     def _have_all_learn(self) -> None:
         super()._have_all_learn()
         if not any(liar.keeps_truce for liar in self._liars):
-            self._have_all_bury()
+            self._have_all_bury(all_named=True)
 
-    def _have_all_bury(self) -> None:
-        """Where all servers are correct and run, that is every dead object."""
-        oracles, running = self.oracles, [server for server in self._forgetful if not server.is_stopped]
-        indexes = [server.index for server in running]
-        dead = [obj for obj in self.objects if oracles.is_dead(obj)]
-        due = [obj for obj in dead if len(running) == self.quorums.n or oracles.may_be_buried(obj, indexes)]
-        hurried, since = self._graves.random() < 0.7, self.clock.now
-        pause_s = self.limits.bury_after_s + 4 * self.skews
-        while late := [server for server in running if any(map(server.holds, due))]:
-            if self.clock.now - since > BURIED_WITHIN_S:
-                lacking = {server.index: self.names(list(filter(server.holds, due))) for server in late}
-                raise Violation(f"burial: nobody is in the way, and these are not buried: {lacking}")
-            until = self.clock.now + pause_s
-            self._wait_until(lambda until=until: self.clock.now > until, "time stands still")
-            for server in late:
-                server.sweep(hurried)
-            pause_s = 1.0
+
+class _TreeAndBurialOracles(BurialOracles, TreeOracles):
+    """Both."""
+
+
+class _FilesMourner(FilesClient):
+    def __init__(self, world, index, incarnation, loops, read_only=False):
+        super().__init__(world, index, incarnation, loops, read_only)
+        self.skew_s *= world.skews
+
+    def _complete(self, completion: Completion) -> None:
+        if not isinstance(completion.error, OutcomeUnknown):
+            super()._complete(completion)
+            return
+        procedure, running, asked = self._running.pop(completion.ticket)
+        running.close()
+        lose_answer(self, procedure.name, asked.home)
+        self.world.clock.after(self.chance.expovariate(1 / self.world.think_s), self._next)
+
+
+class _FilesRobber(FilesRogue):
+    def rob(self) -> None:
+        """Send old requests again."""
+        self._deed = "replay"
+        for target, payload in self.chance.sample(self._sent, min(len(self._sent), self.world.quorums.n)):
+            self._send(target, payload)
+
+
+class FileBurials(Burying, FilesWorld):
+    """The methods of the namespace must answer about buried objects as the model does about removed ones."""
+
+    CLIENT, ROGUE, LIAR, SERVER = _FilesMourner, _FilesRobber, GraveLiar, Sexton
+    ORACLES = _TreeAndBurialOracles
+
+    def _conclude(self) -> None:
+        """The last reader, and a client after it, meet the tombstones."""
+        super()._conclude()
+        self._have_all_bury(all_named=False)
+        self._complete_alone(self.clients[0], self._tasks(self.chance))

@@ -57,14 +57,19 @@ class Mourner(ClientNode):
         world = self.world
         if isinstance(error, Removed):
             self._told(done, pack(DEAD))
-        elif not isinstance(error, OutcomeUnknown):
-            super()._refused(done, error)
-        elif not world.oracles.is_dead(self._homes[done.name]):
-            raise Violation(f"answers: that of {done.name!r} is lost, although its home is alive")
-        else:
-            world.trace(f"{self.address} does not learn what came of {done.name.decode()}")
-            world.seen["lost answers"] += 1
+        elif isinstance(error, OutcomeUnknown):
+            lose_answer(self, done.name.decode(), self._homes[done.name])
             world.seen["lost answers of updates that ran"] += done.name in world.oracles.entries(done.objects[0])
+        else:
+            super()._refused(done, error)
+
+
+def lose_answer(client: ClientNode, name: str, home: int) -> None:
+    """An update ends in OutcomeUnknown."""
+    if not client.world.oracles.is_dead(home):
+        raise Violation(f"answers: that of {name} is lost, although its home is alive")
+    client.world.trace(f"{client.address} does not learn what came of {name}")
+    client.world.seen["lost answers"] += 1
 
 
 class GraveRobber(Rogue):

@@ -17,6 +17,7 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.replica.life_numbers import LIFE_STEP
 from qunfs.protocol.replica.state_machine import Send
+from tests.simulation.liars import Liar
 from tests.simulation.life_liars import LifeLiar
 
 TALES: Final = (
@@ -28,14 +29,13 @@ TALES: Final = (
 )
 
 
-class GraveLiar(LifeLiar):
+class GraveLiar(Liar):
     """It says that any object is closed or buried, or that none is; and may help with a burial, and then withhold."""
 
     def _choose_character(self) -> None:
         super()._choose_character()
         chance = self.chance
         self.tales = tuple(tale for tale in TALES if chance.random() < 0.4) or ("false closings",)
-        self._restless /= 10  # each life costs a message from everybody to everybody
         self._is_two_faced = chance.random() < 0.3
         """Whether it tells each asker a tale of its own, and sticks to it."""
         self._withholds = chance.random() < 0.4
@@ -99,3 +99,11 @@ class GraveLiar(LifeLiar):
         if vice == "gone" and isinstance(reply, UpdateReply):
             return UpdateReply(Status.BUSY, Code.GONE)
         return super()._lie(vice, reply, message)
+
+
+class GraveAndLifeLiar(GraveLiar, LifeLiar):
+    """It lies about the past as well."""
+
+    def _choose_character(self) -> None:
+        super()._choose_character()
+        self._restless /= 10  # each life costs a message from everybody to everybody

@@ -141,6 +141,7 @@ class FilesWorld(World):
     """A run with a file system that begins with two directories."""
 
     CLIENT, ROGUE = FilesClient, FilesRogue
+    ORACLES = TreeOracles
     oracles: TreeOracles
     journal: FilesJournal  # type: ignore[assignment]
 
@@ -156,7 +157,7 @@ class FilesWorld(World):
         self._work = TreeWork(self.chance, CRED, self.tree)
 
     def _make_oracles(self) -> None:
-        self.oracles = TreeOracles(self.quorums, (), self._choose_liars())
+        self.oracles = self.ORACLES(self.quorums, (), self._choose_liars())
         for obj, rows in self.genesis.items():
             self.oracles.meet(obj, tuple(sorted(rows.items())))
         self.journal = FilesJournal(self.oracles, self.tree)

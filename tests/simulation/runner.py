@@ -14,7 +14,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from qunfs.garbage_collection import collect_rarely
-from tests.simulation.burials import BurialsWorld
+from tests.simulation.burials import with_burials
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
@@ -29,14 +29,14 @@ AHEAD: Final = 4
 """Runs per process that are under way or waiting: enough to keep all busy behind a long one."""
 AHEAD_OF_A_SIEGE: Final = 100
 """The same in a long campaign, so that no process is idle during a long siege."""
-WORKLOADS: Final[dict[str, type[World]]] = {
+WORKLOADS: Final[dict[str, Callable[..., World]]] = {
     "ledgers": World,
     "files": FilesWorld,
     "receipts": ReceiptsWorld,
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,
-    "burials": BurialsWorld,
+    "burials": with_burials,
     "delegations": DelegationsWorld,
 }
 
