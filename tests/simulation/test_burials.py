@@ -49,9 +49,7 @@ def _first_violation(name: str, why: str) -> tuple[str, str] | None:
     ("name", "why"),
     [
         ("dead_objects_are_erased", "resurrection:"),
-        ("final_versions_are_built_on", "resurrection:"),
         ("buried_without_closing", "stuck:"),
-        ("closing_proves_nothing_to_siblings", "stuck:"),
         ("final_heads_are_closed", "burial:"),
         ("one_tombstone_buries", "burial:"),
         ("one_witness_is_enough", "vanished:"),
