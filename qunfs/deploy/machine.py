@@ -16,6 +16,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
 
 FSTAB: Final = Path("/etc/fstab")
+_TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
 
 
 def systemd(cluster: Cluster, client: str | None) -> Deployment:
@@ -32,6 +33,8 @@ def systemd(cluster: Cluster, client: str | None) -> Deployment:
         cluster.client_tls(name)
         files["qunfs-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
         steps.append("to serve NFS: systemctl enable --now qunfs-nfs")
+        if cluster.replicates_contents:
+            files |= _timers(values)
     if keeper:
         files["qunfs-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
         if not servers:
@@ -47,6 +50,16 @@ def logrotate(cluster: Cluster) -> Deployment:
     user, group = _owner(logs if logs.exists() else cluster.directory)
     text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
     return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
+
+
+def _timers(values: dict[str, str]) -> dict[str, str]:
+    """Runs at set hours, or by hand.  Upkeep needs none, but set-up scripts for earlier releases enable them."""
+    files = {}
+    for job, when in _TIMERS.items():
+        options = f"{job.upper()}_OPTIONS"
+        files[f"qunfs-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
+        files[f"qunfs-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when)
+    return files
 
 
 def _mounts(cluster: Cluster) -> str:

@@ -41,7 +41,7 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
     deploy(Kind.SYSTEMD, made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
-    assert len(units) == 3
+    assert len(units) == 7
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
     assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[1].read_text()
     assert all("Wants=network-online.target qunfs-upkeep.service\n" in unit.read_text() for unit in units[:2])
