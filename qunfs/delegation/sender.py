@@ -8,7 +8,7 @@ import msgpack
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.conflicts import describe, removed_by, status_of, under_another_name
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, QunfsError, WrongClock
+from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OutcomeUnknown, QunfsError, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.operation import MEMBERS_MAX, Call, Operation
 from qunfs.protocol.replica.execution import digest_of
@@ -16,6 +16,7 @@ from qunfs.protocol.replica.execution import digest_of
 GATHER_S: Final = 0.03
 """How long an update waits for others to travel with."""
 RETRY_S: Final = 1.0
+_REFUSED: Final = "is now refused"
 DRAIN_S: Final = LEASE_S / 2
 """How long it may take to send the whole backlog.  After a recall, others do not wait much longer than a lease."""
 
@@ -68,8 +69,9 @@ class Sender:
             return False
         self.obstacle = None
         if error is not None:
+            fate = "may not have taken effect" if isinstance(error, OutcomeUnknown) else _REFUSED
             for member in call.members:
-                self._lose(member, str(error))
+                self._lose(member, str(error), fate)
             backlog.finish(len(call.members))
             return False
         count, digest, refusal = msgpack.unpackb(completion.result)
@@ -95,10 +97,10 @@ class Sender:
             self._tell(f"{describe(member)}: another client has taken the name; doing {describe(instead)} instead")
             self._backlog.finish(place, instead)
 
-    def _lose(self, member: Operation, why: str) -> None:
+    def _lose(self, member: Operation, why: str, fate: str = _REFUSED) -> None:
         self.refused += 1
         self.spared.update(member.objects)
-        self._tell(f"{describe(member)} was acknowledged and is now refused ({why}); qunfs fsck finds what is left")
+        self._tell(f"{describe(member)} was acknowledged and {fate} ({why}); qunfs fsck finds what is left")
 
     def _put_off(self, error: QunfsError, now: float) -> None:
         if self.obstacle is None:

@@ -103,6 +103,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "topo.fetch": ((TOPOLOGY,), None),
         "lease.recall": (one, 1),
         "once.find": (one, (TAG, 0)),
+        **dict.fromkeys(("fsck.end", "fsck.may_end"), (one, None)),
         "fsck.rows": (one, (b"", 10_000)),
         "fsck.outdated": (one, 1 << 62),
         "fsck.names": ((DIR, obj), (obj, ((DIR, b"link"),))),

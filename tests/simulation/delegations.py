@@ -120,7 +120,7 @@ class DelegationsWorld(FilesWorld):
         self._drain()
         for index, folder in self._folders.items():
             log = "\n".join(folder.log)
-            self.oracles.check_told(index, log.count("is now refused"), log.count("has taken the name"))
+            self.oracles.check_told(index, log.count("was acknowledged and"), log.count("has taken the name"))
         if not self._gathers and not self.has_forged_passes:
             self.journal.finish()
         self._sum_up()

@@ -15,7 +15,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
 LISTS = "docs/protocol.md, Lists of objects"
-REST = "docs/protocol.md, Objects at rest"
+REST = "docs/protocol.md, Settled objects"
 BLAME = "docs/protocol.md, Who has littered"
 CENSUS = "tests/fsck/test_census.py::test_"
 LITTER = "tests/fsck/test_litter.py::test_"
