@@ -1,10 +1,11 @@
 """Files as a mount makes them, by several loops straight at MetadataService."""
 
+import contextlib
 import os
 import secrets
 import time
 from array import array
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from random import Random
 from typing import Final
 
@@ -13,15 +14,29 @@ import trio
 from qunfs.bench.measuring.closed_loop import expected_error
 from qunfs.bench.metered_service import sound
 from qunfs.bench.replicas import Replicas
+from qunfs.cluster import Cluster
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.holder import Mode
 from qunfs.driver.client import QuClient
+from qunfs.driver.holder import HoldingClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 
 LOOPS: Final = 16
 PER_DIRECTORY: Final = 100
 _SIZE_MAX: Final = 100_000
+
+
+@contextlib.asynccontextmanager
+async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
+    """One that takes delegations, as a mount does: their marks take room."""
+    client = HoldingClient(cluster, None, REGISTRY)
+    async with client.running():
+        client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
+        yield client
 
 
 class Files:
@@ -95,7 +110,8 @@ class Files:
         return name, made.obj
 
     async def _close(self, service: MetadataService, file: int) -> None:
-        wrote = sattr3(size=self._chance.randint(1, _SIZE_MAX), mtime=time.time_ns(), wrote=True, store=self._store)
+        size, now = self._chance.randint(1, _SIZE_MAX), time.time_ns()
+        wrote = sattr3(size=size, mtime=now, wrote=True, store=self._store, when=now)
         sound((await service.setattr(self._who, file, wrote)).status, "SETATTR")
 
     async def _remove(self, service: MetadataService, directory: int, name: bytes, file: int) -> None:
