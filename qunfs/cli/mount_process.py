@@ -100,12 +100,12 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     from qunfs.cli.block_access import block_access
     from qunfs.cli.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
-    from qunfs.driver.holder import HoldingClient
+    from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request)
     mounted = False
-    core = HoldingClient(request.cluster, request.client, REGISTRY)
+    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
 
     def counters() -> dict[str, int]:

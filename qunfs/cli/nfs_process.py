@@ -33,7 +33,7 @@ from qunfs.cli.throttle import Throttle
 from qunfs.cli.unsent import REFUSED
 from qunfs.cluster import Cluster
 from qunfs.delegation.holder import Mode
-from qunfs.driver.holder import HoldingClient
+from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
 from qunfs.fuse_client.belonging import open_folder
 from qunfs.fuse_client.contents import ContentStore, FolderInUse, raise_descriptor_limit
 from qunfs.fuse_client.errors import StatusError
@@ -93,7 +93,7 @@ def serve(request: NfsRequest) -> None:
 
 
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
-    core = HoldingClient(request.cluster, request.client, REGISTRY)
+    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
         nursery.start_soon(tell_counts, throttle)

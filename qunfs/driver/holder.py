@@ -15,6 +15,8 @@ from qunfs.protocol.model.operation import SESSION_BYTES
 
 log = logging.getLogger("qunfs.client")
 
+HISTORIES_KEPT: Final = 16_384
+"""For mounts and NFS servers, which run for months: other clients' removals fill any cache in time."""
 _LOOK_S: Final = 0.01
 
 

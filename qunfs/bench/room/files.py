@@ -18,7 +18,7 @@ from qunfs.cluster import Cluster
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Mode
 from qunfs.driver.client import QuClient
-from qunfs.driver.holder import HoldingClient
+from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
@@ -33,7 +33,7 @@ _SIZE_MAX: Final = 100_000
 @contextlib.asynccontextmanager
 async def holding_client(cluster: Cluster) -> AsyncIterator[QuClient]:
     """One that takes delegations, as a mount does: their marks take room."""
-    client = HoldingClient(cluster, None, REGISTRY)
+    client = HoldingClient(cluster, None, REGISTRY, HISTORIES_KEPT)
     async with client.running():
         client.delegate(Mode.WRITE_THROUGH, secrets.token_bytes(16), Backlog())
         yield client

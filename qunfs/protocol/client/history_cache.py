@@ -11,7 +11,7 @@ from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
-OBJECTS_KEPT: Final = 16_384
+OBJECTS_KEPT: Final = 65_536
 """Objects remembered per client, those last shown; forgetting one costs a round trip at its next update."""
 REMOVED_KEPT: Final = 256
 """Removed objects among them: the update that removed one may still have to be shown for its directory."""
