@@ -43,8 +43,9 @@ def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path:
     units = sorted((tmp_path / "units").iterdir())
     assert len(units) == 7
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
-    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in units[1].read_text()
-    assert all("Wants=network-online.target qunfs-upkeep.service\n" in unit.read_text() for unit in units[:2])
+    nfs, server = (tmp_path / "units" / name for name in ("qunfs-nfs.service", "qunfs-server@.service"))
+    assert f'ReadWritePaths="{made}" "{tmp_path}/disk"\n' in server.read_text()
+    assert all("Wants=network-online.target qunfs-upkeep.service\n" in unit.read_text() for unit in (nfs, server))
     assert "qunfs-" not in tool("systemd-analyze", "verify", "--man=no", *units)
     tool("systemd-analyze", "security", "--offline=yes", "--threshold=30", *(tmp_path / "units").glob("*.service"))
 
