@@ -29,6 +29,7 @@ from qunfs.objects.permissions import (
     without_set_id,
 )
 from qunfs.objects.state import DIRECTORY_BYTES, DIRECTORY_LINKS, ROOT_ROW, TARGET_ROW, VERIFIER_ROW, Attributes
+from qunfs.protocol.model.removal import removed_at
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -160,6 +161,12 @@ def new_attributes(call: Invocation, directory: Attributes, kind: int, changes: 
 def getattr_(call: Invocation) -> None:
     """GETATTR: the attributes of the object are in every answer."""
     call.node(call.only)
+
+
+@query("attr.removed")
+def removed(call: Invocation) -> bool:
+    """Whether an object was there and has been removed.  STALE is also the answer for one that never was."""
+    return removed_at(call.views[call.only]) is not None
 
 
 @query("attr.access", one_of(int))

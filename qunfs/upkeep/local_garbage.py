@@ -21,7 +21,6 @@ from qunfs.fsck.contents import object_of
 from qunfs.fsck.walk import replies
 from qunfs.fuse_client import belonging
 from qunfs.nfs.calls import query_call
-from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.upkeep.schedule import minute_or
@@ -55,28 +54,23 @@ def _ended(folder: Path) -> float:
     try:
         return (folder / MARKS).stat().st_mtime
     except FileNotFoundError:
-        return _adopted(folder)
-
-
-def _adopted(folder: Path) -> float:
-    """When the folder became this cluster's."""
-    return (folder / belonging.NAME).stat().st_mtime
+        return (folder / belonging.NAME).stat().st_mtime
 
 
 async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
     """How many files' contents were deleted.  Raises OSError and QunfsError.
 
-    Those from before the folder was this cluster's stay: they may be all that is left of a file that a dump lacks.
+    Those of a file that the replicas have never had stay: they are all that is left if its creation was lost.
     """
     old, new = await trio.to_thread.run_sync(_read_marks, folder), dict[int, int]()
-    who, adopted, deleted = Credentials(os.getuid(), os.getgid()), _adopted(folder), 0
+    who, deleted = Credentials(os.getuid(), os.getgid()), 0
     for last_byte in range(256):
-        files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}", adopted)
+        files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}")
         for start in range(0, len(files), _TOGETHER):
             some, began = files[start : start + _TOGETHER], trio.current_time()
-            told = await replies(core, [query_call(who, "attr.getattr", obj) for obj, _ in some])
+            told = await replies(core, [query_call(who, "attr.removed", obj) for obj, _ in some])
             for (obj, path), reply in zip(some, told, strict=True):
-                if reply is None or reply.status is not nfsstat3.NFS3ERR_STALE:
+                if reply is None or reply.result is not True:
                     continue
                 if time.time() - old.get(obj, math.inf) > grace_s:
                     await trio.Path(path).unlink(missing_ok=True)
@@ -88,14 +82,10 @@ async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
     return deleted
 
 
-def _files_in(directory: Path, since: float) -> list[tuple[int, str]]:
-    found = []
+def _files_in(directory: Path) -> list[tuple[int, str]]:
     with suppress(FileNotFoundError), os.scandir(directory) as entries:
-        for entry in entries:
-            with suppress(FileNotFoundError):
-                if (obj := object_of(directory.name, entry.name)) and entry.stat().st_mtime >= since:
-                    found.append((obj, entry.path))
-    return found
+        return [(obj, entry.path) for entry in entries if (obj := object_of(directory.name, entry.name))]
+    return []
 
 
 def _read_marks(folder: Path) -> dict[int, int]:

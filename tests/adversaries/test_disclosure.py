@@ -88,6 +88,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         **dict.fromkeys(("dir.remove", "dir.rmdir", "fsck.retype"), ((DIR, obj), (DIR, b"link", obj))),
         "load.begin": ((ROOT,), TAG),
         "attr.access": (one, 63),
+        "attr.removed": (one, None),
         "attr.verify": (one, bytes(8)),
         "attr.setattr": (one, (plain, None)),
         "attr.setxattr": (one, (b"user.y", b"y", 0)),

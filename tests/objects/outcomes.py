@@ -305,6 +305,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.getxattr": _xattr,
     "attr.listxattr": _nothing,
     "attr.readlink": _nothing,
+    "attr.removed": _nothing,
     "attr.removexattr": _xattr,
     "attr.setattr": lambda _: (_sattr(), _mostly([None], [1, START_NS])),
     "attr.setxattr": lambda _: (_xattr(_), b"v" * _mostly([0, 5, 20_000], [61_441]), _mostly([0, 0, 1, 2], [3])),

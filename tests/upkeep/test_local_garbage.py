@@ -15,23 +15,22 @@ from tests.support.programs import done, eventually
 from tests.upkeep.house import House, User
 
 
-def test_they_go_after_the_grace_unless_the_folder_had_them_before_it_was_the_clusters(
+def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
     house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, now = open_folder(house.cluster, tmp_path), local_garbage.time.time
 
     async def story(user: User) -> None:
-        ids = {name: await user.create(name) for name in (b"kept", b"removed", b"inherited")}
-        for name, obj in ids.items():
-            os.utime(fd := store.create(obj), (1, 1) if name == b"inherited" else None)
-            os.close(fd)
-            if name != b"kept":
-                await user.service.remove(SUPERUSER, ROOT, name)
+        ids = {name: await user.create(name) for name in (b"kept", b"removed")}
+        ids[b"never created"] = ids[b"kept"] ^ 1 << 20  # as after a lost journal, a refused creation or an older dump
+        for obj in ids.values():
+            os.close(store.create(obj))
+        await user.service.remove(SUPERUSER, ROOT, b"removed")
         (tmp_path / local_garbage.MARKS).write_bytes(b"\xff damaged\n")
         for later_s, deleted in ((0, 0), (50, 0), (110, 1), (999, 0)):
             monkeypatch.setattr(local_garbage.time, "time", lambda later_s=later_s: now() + later_s)
             assert await local_garbage.collect(user.survey.core, tmp_path, 100) == deleted
-        assert [name for name, obj in ids.items() if store.has(obj)] == [b"kept", b"inherited"]
+        assert [name for name, obj in ids.items() if store.has(obj)] == [b"kept", b"never created"]
 
     try:
         house.do(story)
