@@ -4,6 +4,7 @@ import json
 import logging
 import math
 import signal
+import socket
 import sqlite3
 import sys
 import time
@@ -17,6 +18,7 @@ from qunfs import cluster
 from qunfs.block_server.supervisor import end_with
 from qunfs.cli.contents_work import post_scrub, surveying
 from qunfs.cli.litter import litter_lines
+from qunfs.cli.older import version_of
 from qunfs.cli.output import counted, in_words, log_to_standard_error
 from qunfs.cli.superuser import run_as, superuser_of
 from qunfs.cli.task_dump import dump_on_signal
@@ -24,8 +26,10 @@ from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.exception_groups import main_error
+from qunfs.fsck.histories import PATIENCE_S
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import mask_of
 from qunfs.system_errors import is_expected
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
@@ -73,7 +77,26 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
     return _with_registers(loaded, client, lambda registers: records.note_end(registers, job, client, began, trouble))
 
 
+async def _require_same_file(core: QuClient) -> None:
+    """With an older file a run could ignore a longer grace, and with a newer one a commit could outlast a shorter."""
+    others: list[int] = []
+
+    async def ask(server: int) -> None:
+        if version_of(await core.server_status(server, PATIENCE_S)) not in (None, core.cluster.version):
+            others.append(server)
+
+    async with trio.open_nursery() as nursery:
+        for server in range(core.cluster.n):
+            nursery.start_soon(ask, server)
+    if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
+        raise LocalError(
+            f"replicas go by another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "
+            f"which has version {core.cluster.version}: bring the newest one to all machines, and reload"
+        )
+
+
 async def _collect(survey: Survey) -> str:
+    await _require_same_file(survey.core)
     done = await collect(survey, int(survey.core.cluster.times.gc_grace_s * 1e9))
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))

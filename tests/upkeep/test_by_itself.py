@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,14 +14,16 @@ import trio
 from qunfs import cluster, processes, whereabouts
 from qunfs.cli import upkeep_beside, upkeep_run
 from qunfs.cluster import Cluster
+from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
 from qunfs.driver.registers import open_registers
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep import records
+from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.schedule import Record
 from tests.support.clusters import ASYNC
 from tests.support.programs import QUNFS, done, eventually, qunfs
-from tests.upkeep.house import DATA, House, User
+from tests.upkeep.house import DATA, House, User, deleted
 from tests.watching.prometheus import address_in, get
 
 DAY = 86400
@@ -144,6 +147,28 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkey
     house.text("contents gc")
     assert "last gc, " in house.text("status")
     assert house.json("status", "--check", "--timeout", 60)["problems"] == []
+
+
+@pytest.mark.parametrize("small", ["gc_grace=1s"], indirect=True)
+@pytest.mark.parametrize("reloads", [True, False])
+def test_gc_does_not_go_by_a_grace_that_the_replicas_do_not_have(small: Cluster, reloads: bool) -> None:
+    """An older file would delete what a longer grace is to keep, and a newer one what replicas still take."""
+    house, path = House(small), small.directory / cluster.FILE_NAME
+    house.do(User.store, DATA)
+    house.do(deleted, DAY * 10**9)
+    held = house.do(blocks_held)
+    path.write_text(text_of(replace(small, version=2, times=parse_times("gc_grace=30d" if reloads else "gc_grace=2s"))))
+    if reloads:
+        done("reload", small.directory)
+    here = small if reloads else cluster.load(small.directory)
+    eventually(lambda: house.do(deleted_in_dry_run))
+    record_of(here, put=Record(int(time.time()) - DAY - 1))
+    assert "another version of cluster.toml" in upkeep_run.look(here, "client-1", "gc").trouble
+    assert house.do(blocks_held) == held
+
+
+async def deleted_in_dry_run(user: User) -> int:
+    return (await collect(user.survey, 2 * 10**9, dry_run=True)).servers[0].deleted
 
 
 def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
