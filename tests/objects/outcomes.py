@@ -69,6 +69,8 @@ class Tree:
         self.make(stranger, "dir.create", (sticky, b"g", other, none, b"verifier"))
         self.make(owner, "dir.symlink", (ROOT, b"l", target, none, b"target"))
         self.ids += [directory, sub, sticky, file, other, target]
+        for obj in (directory, file):
+            self.state.put(obj, b"x" + XATTRS[0], b"v")
 
     def new(self, *, directory: bool) -> int:
         """An id that nothing has."""
