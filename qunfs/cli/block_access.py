@@ -24,4 +24,7 @@ async def block_access(
         return blocks.cluster.client(client).rights == "rw"
 
     async with blocks.running(outlasts_cancellation=True):
-        yield blocks, BlockAccess(blocks, seal, blocks.room, cache_bytes, may_write)
+        yield (
+            blocks,
+            BlockAccess(blocks, seal, blocks.room, cache_bytes, may_write, lambda: blocks.cluster.times.gc_grace_s),
+        )

@@ -93,6 +93,8 @@ class OpenFile:
     """Counts the changes of replicated contents that the kernel has had no part in."""
     has_lost_writes: bool = False
     """Whether writes to local contents were dropped for replicated ones, and no writer has heard of it."""
+    opener: Credentials = SUPERUSER
+    """Who last opened replicated contents: the client may ask in that name."""
 
     @property
     def known(self) -> fattr3:

@@ -11,6 +11,8 @@ import trio
 
 from qunfs.blocks.draft import Draft
 from qunfs.blocks.read_ahead import ReadAhead
+from qunfs.blocks.renewing import renew
+from qunfs.blocks.vault import Vault
 from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import GONE, StatusError
 from qunfs.fuse_client.file_io import FileIO
@@ -35,6 +37,8 @@ SIZE_MAX: Final = 1 << 50
 """Of a file: four levels of nodes."""
 WRITE_BACK_S: Final = 10.0
 """How often files that stay open are committed."""
+_RENEWALS: Final = 3
+"""How often within the grace the blocks of a removed file are stored again."""
 
 _FAILURES: Final = (StatusError, OSError, QunfsError)
 
@@ -60,6 +64,7 @@ class ReplicatedIO(FileIO):
         self._held = 0
         """At most what the drafts hold; counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)
+        replication.nursery.start_soon(self._keep_removed, replication)
 
     # --- opening and closing ----------------------------------------------------------------------------------------
 
@@ -79,11 +84,13 @@ class ReplicatedIO(FileIO):
         if is_replicated(file) and file.root_ctime is None:
             super().abandon(handle)
             raise StatusError(nfsstat3.NFS3ERR_STALE if file.removed else nfsstat3.NFS3ERR_ACCES)
+        file.opener = credentials
         handle.keeps_pages, handle.rebases = self._roots.has_good_pages(file), file.rebases
         return handle
 
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
         handle = super().opened_new(attributes, credentials, flags)
+        handle.file.opener = credentials
         if handle.file.draft is None:
             self._roots.draft_of(handle.file)
             handle.file.root_ctime = attributes.ctime
@@ -212,6 +219,33 @@ class ReplicatedIO(FileIO):
                 if file.draft is not None and file.dirty and not file.removed:
                     with contextlib.suppress(*_FAILURES):  # the writes stay, and fsync or close says why
                         await self._spill(file)
+
+    async def _keep_removed(self, replication: Replication) -> None:
+        """The collector knows nothing of files that are removed and still open."""
+        began = trio.current_time()
+        while True:
+            due = began + replication.grace_s() / _RENEWALS
+            await trio.sleep_until(min(due, trio.current_time() + WRITE_BACK_S))  # the grace may change
+            if trio.current_time() < due:
+                continue
+            began = trio.current_time()
+            for file in self._files.all():
+                if file.handles and file.draft is not None and self._may_write():
+                    try:
+                        await self._renew_if_removed(file, replication.vault)
+                    except _FAILURES as error:
+                        log.warning(
+                            "object %x is open, and loses its contents if it is removed: %s", file.object, error
+                        )
+
+    async def _renew_if_removed(self, file: OpenFile, vault: Vault) -> None:
+        with self._files.using(file.object):
+            try:
+                await self._fetch(file, file.opener)
+            except StatusError as error:
+                self._raise_unless_removed(file, error)
+        if file.removed and file.draft is not None:
+            await renew(vault, file.draft.base.root)
 
     # --- telling the attribute object -------------------------------------------------------------------------------
 

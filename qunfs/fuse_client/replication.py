@@ -12,6 +12,7 @@ from qunfs.blocks import buffers
 from qunfs.blocks.cache import DISK_BYTES, BlockCache
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Servers, Vault
+from qunfs.cluster.times import DEFAULT_TIMES
 
 Room = Callable[[], tuple[int, int] | None]
 """The total and the free bytes for contents, if known."""
@@ -27,6 +28,8 @@ class BlockAccess:
     cache_bytes: int = DISK_BYTES
     may_write: Callable[[], bool] = lambda: True
     """By the client's present rights."""
+    grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
+    """The cluster's present ``gc_grace``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,7 @@ class Replication:
     room: Room
     nursery: trio.Nursery
     may_write: Callable[[], bool] = lambda: True
+    grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
 
     def statvfs(self, local: os.statvfs_result) -> os.statvfs_result:
         """The figures of the local disk, with the block servers' bytes in place of its own."""
@@ -56,5 +60,6 @@ async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator
     buffers.keep_freed()
     with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
         async with trio.open_nursery() as nursery:
-            yield Replication(Vault(access.servers, access.seal, cache), access.room, nursery, access.may_write)
+            vault = Vault(access.servers, access.seal, cache)
+            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s)
             nursery.cancel_scope.cancel()

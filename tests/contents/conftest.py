@@ -91,10 +91,10 @@ async def mount(tmp_path, nursery, blocks):
     core, numbers = new_core(), iter(range(2, 100))
     with contextlib.ExitStack() as stack:
 
-        def make(replicated=True, store=None):
+        def make(replicated=True, store=None, grace_s=86400):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
-            replication = Replication(Vault(blocks, SEAL), lambda: None, nursery) if replicated else None
-            return Mount(core.other_client(number), store, replication)
+            replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: grace_s)
+            return Mount(core.other_client(number), store, replication if replicated else None)
 
         yield make

@@ -1,0 +1,24 @@
+"""Keeps the blocks of a version that no file names from being collected: storing a block takes its mark away."""
+
+from typing import Final
+
+from qunfs.blocks import tree
+from qunfs.blocks.names import HOLE
+from qunfs.blocks.vault import Vault
+
+_TOGETHER: Final = 16
+
+
+async def renew(vault: Vault, root: bytes) -> None:
+    """Store all blocks below a root again.  They pass the cache by.  Raises OSError."""
+    found = {tree.split(root)}
+    waiting = [one for one in found if one[1] != HOLE]
+    while waiting:
+        some = [waiting.pop() for _ in waiting[-_TOGETHER:]]
+        names = [name for _, name in some]
+        blocks = [bytes(sealed) for sealed in await vault.servers.get(names)]
+        await vault.servers.put(dict(zip(names, blocks, strict=True)))
+        for (depth, _), sealed in zip(some, blocks, strict=True):
+            below = set(tree.named_by(vault.seal.open(sealed), depth)) - found if depth else set()
+            found |= below
+            waiting += [one for one in below if one[1] != HOLE]
