@@ -251,6 +251,22 @@ def test_a_final_state_that_was_fetched_in_parts_is_listed() -> None:
     assert (store.ended(0, 9), counted(store)) == (([(A, 77)], False), (0, 1, 0, 1))
 
 
+def test_an_object_that_came_in_parts_is_read_anew_after_it_was_to_rest(medium) -> None:
+    """What was held of it before it existed must not come back: that would be changed beside the rows that wait."""
+    store = VersionStore(medium.rows, {})
+    building = store.build(A)
+    store.extend(building, [(b"a", b"1")])
+    store.add_built(A, timestamp(50), building, b"")
+    store.set_history(A, ReplicaHistory((method(timestamp(50), (A,), (ZERO_TIMESTAMP,)),)))
+    change(store, A, {b"a": b"2"})
+    store.checkpoint()
+    store.rest_soon(A)
+    last = change(store, A, {b"a": b"3"})
+    store.checkpoint()
+    store = VersionStore(medium.crash(), {})
+    assert (store.history(A).head.lt, store.open(A, last).get(b"a"), counted(store)) == (last, b"3", (1, 0, 0, 0))
+
+
 def test_a_spoilt_row_of_a_resting_object_is_damage() -> None:
     rows = MemoryRows()
     store = VersionStore(rows, {})

@@ -263,7 +263,7 @@ class VersionStore(Forgetting):
         self._areas.give_up(building.prefix)
 
     def add_built(self, obj: int, lt: LogicalTimestamp, building: Building, answer: bytes) -> None:
-        known = self._known.get(obj) or self._load(obj)
+        known = self._known.get(obj) or self._load(obj, making=True)
         if lt in known.tree.versions:
             self._areas.give_up(building.prefix)
             return
