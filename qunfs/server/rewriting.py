@@ -9,6 +9,7 @@ time; the log fits both, since the row that says how much of it they have is cop
 import contextlib
 import os
 import shutil
+import stat
 import threading
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -86,6 +87,8 @@ class Rewrite:
         with self._giving_up():
             self._require_in_place()
             remove_leftovers(self._directory)
+            if os.path.lexists(self._directory / FOLDER):  # rows that lie there would pass for copies
+                raise NotRewritten(f"{self._directory / FOLDER} is in the way; remove it")
             self._require_free(self._old.live_bytes() + RESERVE_BYTES + _LEFT_FREE)
             self._new = _Copy(self._directory / FOLDER, self._old.durability)
         self._old.on_apply = self._note
@@ -161,10 +164,11 @@ class Rewrite:
             raise NotRewritten(f"the disk of {self._directory} has filled up; free space there")
         new.sync()
         self._require_in_place()
-        old = (self._directory / _DATA).stat()
-        for path in (new.directory / _DATA, new.directory / _LOCK):
-            with contextlib.suppress(PermissionError):  # matters where root runs another user's replica
-                os.chown(path, old.st_uid, old.st_gid)
+        for name in (_DATA, _LOCK):
+            with contextlib.suppress(PermissionError, FileNotFoundError):
+                old = (self._directory / name).stat()
+                (new.directory / name).chmod(stat.S_IMODE(old.st_mode))
+                os.chown(new.directory / name, old.st_uid, old.st_gid)  # where root runs another user's replica
 
     def _take_place(self, new: _Copy) -> None:
         """The lock file goes along: it says which transaction is the newest.  After a crash LMDB makes it anew."""

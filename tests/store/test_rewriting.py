@@ -143,6 +143,29 @@ def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
     assert leftovers == {(), ("data.mdb", "lock.mdb"), ("lock.mdb",)}
 
 
+def test_leftovers_that_cannot_be_removed_are_not_built_on(tmp_path):
+    """Their rows would pass for copies, however old they are."""
+    rows, left = thinned(tmp_path / "data", "sync", 100)
+    old = LmdbRows(tmp_path / "elsewhere", "sync")
+    old.apply([(key, value if key not in left else b"old") for key, value in rows.table.scan(b"")])
+    old.close()
+    (tmp_path / "data" / FOLDER).symlink_to(tmp_path / "elsewhere")
+    with pytest.raises(NotRewritten, match="is in the way"):
+        finish(Rewrite(rows))
+    assert dict(rows.scan(b"")) == left
+    rows.close()
+
+
+def test_who_could_read_the_old_file_can_read_the_new_one(tmp_path):
+    rows, _ = thinned(tmp_path, "sync", 100)
+    modes = {"data.mdb": 0o640, "lock.mdb": 0o660}
+    for name, mode in modes.items():
+        (tmp_path / name).chmod(mode)
+    finish(Rewrite(rows))
+    assert {name: (tmp_path / name).stat().st_mode & 0o777 for name in modes} == modes
+    rows.close()
+
+
 def test_a_start_removes_leftovers(tmp_path):
     open_store(tmp_path, GENESIS).close()
     LmdbRows(tmp_path / FOLDER, "sync").close()
