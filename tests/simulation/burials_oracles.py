@@ -16,9 +16,14 @@ class BurialOracles(Oracles):
         super().__init__(quorums, objects, malevolent)
         self.graves: set[int] = set()
         """The objects that some benign server has ever buried."""
+        self._closers: dict[int, int] = {}
+        """By object, the benign servers that have ever had its final version as their base."""
 
     def committed(self, server: int, changes: Sequence[Change]) -> list[Candidate]:
         graves = len(self.graves)
+        for change in changes:
+            if isinstance(change, HistoryChanged | TakenOver) and self.is_final(change.obj, change.new.base.src):
+                self._closers[change.obj] = self._closers.get(change.obj, 0) | 1 << server
         accepted = super().committed(server, changes)
         for change in changes:
             if isinstance(change, TakenOver):
@@ -37,6 +42,8 @@ class BurialOracles(Oracles):
         elif not self.is_final(obj, self.histories[server][obj].head.src):
             self.seen["burials of what was missed"] += 1
         super()._bury(server, obj)
+        if not self._quorums.contains_quorum(self._closers.get(obj, 0) | self._liars):
+            raise Violation(f"burial: s{server} has buried {obj:x}, which no quorum has closed")
         self.seen["burials"] += 1
         self.graves.add(obj)
 

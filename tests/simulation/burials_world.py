@@ -8,6 +8,7 @@ from typing import Final
 from qunfs.protocol.model.history import ZERO_HISTORY, LogicalTimestamp
 from qunfs.protocol.replica.closing import is_closed
 from tests.simulation.burials_oracles import BurialOracles
+from tests.simulation.network import Address
 from tests.simulation.oracles import Violation
 from tests.simulation.servers import BenignServer
 from tests.simulation.watched import Change, VersionAdded
@@ -18,8 +19,10 @@ SKEWS: Final = (0.0, 0.01, 0.01, 1.0)
 """The part of the usual two seconds by which clocks may be off."""
 ABSENT: Final = 0.3
 """The share of runs in which a server is off for many times ``bury_after``."""
-SWEEPS: Final = 3
-"""How often each server sweeps after a removal: to close, to bury, and in case it was early."""
+SWEEPS: Final = (1, 1, 2, 3)
+"""How often each server sweeps after a removal.  After one time the last have buried, and the others only closed."""
+DEAFENED: Final = 0.2
+"""How likely a client hears nothing from the moment of a removal until its burial."""
 BURIED_WITHIN_S: Final = 30.0
 _END_OF_TIME_NS: Final = 1 << 63
 
@@ -103,6 +106,7 @@ class Burying(World):
         self.rates["rogue"] = self._graves.choice((0, 0.1, 0.5))
         for fault in ("crash in batch", "crash after commit", "server crash"):  # a start costs as much as ten updates
             self.rates[fault] /= 2
+        self._sweeps = self._graves.choice(SWEEPS)
         self._sweep_s = self._graves.choice((0.003, 0.03, 0.2))
 
     def _make_servers(self) -> None:
@@ -126,7 +130,7 @@ class Burying(World):
             return
         chance = self._graves
         server = chance.choice(self._sextons)
-        if chance.random() < 0.1:
+        if chance.random() < 0.03 * self._sweeps:
             server.sweep(hurried=chance.random() < 0.5)
         else:
             server.rest(chance.sample(self.objects, chance.randint(1, len(self.objects))), chance.random() < 0.7)
@@ -148,11 +152,25 @@ class Burying(World):
         if is_known:
             return
         chance = self._graves
+        if self._faults_on and chance.random() < DEAFENED:
+            self._deafen(Address("client", removal.client if chance.random() < 0.7 else 1))
         for server in self._sextons:
             delay = self.limits.bury_after_s + self.skews * chance.choice((1, 4))
-            for _ in range(SWEEPS):
+            for _ in range(self._sweeps):
                 delay += chance.expovariate(1 / self._sweep_s) + 2 * self.network.weather.delay_s
                 self.clock.after(delay, lambda server=server: self._sweep(server))
+
+    def _deafen(self, client: Address) -> None:
+        """The replies that are on their way to it get lost."""
+        seconds = self.limits.bury_after_s + 4 * self.skews + 5 * self._sweep_s + 0.1
+        for server in self.servers:
+            self.network.block(server.address, client, seconds)
+        self.clock.after(seconds - 0.001, lambda: self._hang_up(client))
+
+    def _hang_up(self, client: Address) -> None:
+        for link in list(self.network.links.values()) if self._faults_on else ():
+            if link.caller.address == client:
+                self.network.break_link(link)
 
     def _sweep(self, server: Sexton) -> None:
         """Not if it has buried all that is dying: that would only cost time."""

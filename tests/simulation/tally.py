@@ -66,6 +66,7 @@ _OF_BURIALS: Final = (
     "learners that closed",
     "inquests",
     "lost answers",
+    "lost answers of updates that ran",
     "records that leave objects out",
     "buried_refused",
     "long absences",
