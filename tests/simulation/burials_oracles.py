@@ -34,6 +34,9 @@ class BurialOracles(Oracles):
         for obj in self.objects if len(self.graves) > graves else changed:
             if self.graves and obj not in self.graves:
                 self._check_repairable(obj)
+        for obj in [change.obj for change in changes if isinstance(change, Buried)]:
+            if not self._quorums.contains_quorum(self._closers.get(obj, 0) | self._liars):
+                raise Violation(f"burial: s{server} has buried {obj:x}, which no quorum has closed")
         return accepted
 
     def _bury(self, server: int, obj: int) -> None:
@@ -42,8 +45,6 @@ class BurialOracles(Oracles):
         elif not self.is_final(obj, self.histories[server][obj].head.src):
             self.seen["burials of what was missed"] += 1
         super()._bury(server, obj)
-        if not self._quorums.contains_quorum(self._closers.get(obj, 0) | self._liars):
-            raise Violation(f"burial: s{server} has buried {obj:x}, which no quorum has closed")
         self.seen["burials"] += 1
         self.graves.add(obj)
 

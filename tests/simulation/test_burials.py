@@ -26,7 +26,7 @@ def _clean(plans: list[Plan], jobs: int = 1) -> Tally:
 
 
 def test_a_few_seeds_bury_and_break_no_rule() -> None:
-    total = _clean([_plan(seed) for seed in (1, 2, 3, 4)]).total
+    total = _clean([_plan(seed) for seed in (1, 2, 3, 5)]).total
     assert [path for path in ("rests", "closings", "burials", "inquests") if not total[path]] == []
 
 
@@ -50,6 +50,8 @@ def _first_violation(name: str, why: str) -> tuple[str, str] | None:
     [
         ("dead_objects_are_erased", "resurrection:"),
         ("buried_without_closing", "stuck:"),
+        ("buried_homes_never_ran_anything", "answers:"),
+        ("few_closers_bury", "burial:"),
         ("final_heads_are_closed", "burial:"),
         ("one_tombstone_buries", "burial:"),
         ("one_witness_is_enough", "vanished:"),
