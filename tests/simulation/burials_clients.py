@@ -154,6 +154,7 @@ class GraveRobber(Rogue):
         operation = self._operation(objects)
         if self._more.random() < 0.5:
             pair = (operation, self._operation((operation.home,)))
+            self._operations[-1] = operation  # sent again alone, under its own number, the second would run twice
             members = tuple(_like(one, one.method, one.argument, operation.client_time) for one in pair)
             operation = _like(operation, GROUP, pack([member.wire for member in members]), members=members)
         shown = self._current(self._some(self.world.quorums.q), (operation.home,))[operation.home]
