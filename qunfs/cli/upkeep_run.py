@@ -27,7 +27,11 @@ from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.exception_groups import main_error
 from qunfs.fsck.histories import PATIENCE_S
+from qunfs.fsck.walk import SUPERUSER, replies
+from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.system_errors import is_expected
@@ -95,8 +99,18 @@ async def _require_same_file(core: QuClient) -> None:
         )
 
 
+async def _has_never_had_files(core: QuClient) -> bool:
+    """So it is when all replicas have lost their data.  Blocks that are there then belong to a dump."""
+    (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
+    header = dict(top.result[0]).get(DIRECTORY_ROW) if top is not None and top.ok else None
+    return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
+
+
 async def _collect(survey: Survey) -> str:
     await _require_same_file(survey.core)
+    if await _has_never_had_files(survey.core):
+        log.info("gc: this file system has never had a file, so no block is taken for garbage")
+        return ""
     done = await collect(survey, int(survey.core.cluster.times.gc_grace_s * 1e9))
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))

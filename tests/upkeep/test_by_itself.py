@@ -59,6 +59,10 @@ async def blocks_held(user: User) -> int:
 def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
     house, pid = House(small), upkeep_beside.pid_of(small)
     house.do(User.store, DATA)
+    began = time.time()
+    eventually(lambda: (record := record_of(small)) is not None and record.has_run and record.since > began + 8)
+    assert house.do(blocks_held) > 0, "replicas that never had a file may have lost all: a dump needs the blocks"
+    house.do(User.create, b"first")
     eventually(lambda: house.do(blocks_held) == 0)
     assert record_of(small, "scrub") is None
     done("up", small.directory, *ASYNC)
@@ -133,6 +137,8 @@ def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
 
 
 def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+    house.do(User.create, b"first")
+
     async def fail(*_: object) -> None:
         raise LocalError("too few block servers answer")
 
