@@ -253,6 +253,19 @@ def test_one_tombstone_and_one_silent_server_hold_nobody_up(yard) -> None:
     assert yard.update(linking(FILE, b"g")).status is STALE
 
 
+def test_a_repair_does_not_go_on_from_old_histories_of_a_buried_file(yard) -> None:
+    """They are of servers 1 to 5.  With server 5 down, each barrier on the directory succeeds and allows no copy."""
+    client = yard.client()
+    assert not yard.update(linking(FILE, b"f"), client).ok
+    yard.remove(at=ALL)
+    yard.sweep([*ALL, *ALL])
+    yard.down = {5}
+    assert yard.update(touching(ROOT), client).ok
+    yard.send(yard.request(creating(OTHER, b"g")), [1, 2])
+    client._context.cache.forget(ROOT, 0)
+    assert yard.update(linking(FILE, b"h"), client).status is STALE
+
+
 def test_a_liar_makes_no_file_seem_gone(yard) -> None:
     """The client's histories are outdated, so that its first attempt fails."""
     client = yard.client()

@@ -30,6 +30,11 @@ def test_a_few_seeds_bury_and_break_no_rule() -> None:
     assert [path for path in ("rests", "closings", "burials", "inquests") if not total[path]] == []
 
 
+def test_a_repair_ends_although_each_of_its_barriers_succeeds() -> None:
+    """One of its objects is buried, and the client has old histories of that from a server that is down."""
+    _clean([_plan(10007)])
+
+
 def test_many_seeds_walk_every_path() -> None:
     plans = [_plan(seed) for seed in range(1000, 1060)]
     plans += [_plan(seed, b=b, t=t) for b, t in ((1, 2), (2, 2), (3, 3)) for seed in range(1000, 1006)]

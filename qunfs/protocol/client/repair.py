@@ -12,6 +12,7 @@ from qunfs.protocol.client.update_round import UpdateRound, adopt, send
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import QueryItem, QueryReply
+from qunfs.protocol.model.operation import Code
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 _USUAL_STEPS: Final = 2
@@ -82,7 +83,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         progress.note_outcome(outcome.done, phase, need)
         if context.planner.method_views(wanted, frozenset()) is not None:
             return NONE_GONE
-        met_tombstone = not outcome.done and phase.meets_tombstone()
+        met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
 
 
 class _Progress:
@@ -215,6 +216,14 @@ class JointRead(Reading):
             for result in reply.results:
                 if any(history is not None and not vector for history, vector in result.histories):
                     trust.withheld(servers)
+
+    def is_foiled(self) -> bool:
+        """Whether tombstones have left no quorum of histories.  Steps planned from older ones may succeed in vain."""
+        buried = 0
+        for matching in self.alike:
+            if isinstance(matching.reply, QueryReply) and matching.reply.results[0].code is Code.GONE:
+                buried |= matching.servers
+        return buried != 0 and not self._context.quorums.contains_quorum(self.replied & ~buried)
 
     def judge(self, final: bool) -> bool | None:
         """True when the wanted objects call for a METHOD, or when nobody else will reply soon."""

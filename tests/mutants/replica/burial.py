@@ -193,6 +193,16 @@ def closing_marks_no_time() -> None:
     wrap(Replica.mark_time, without_promises)
 
 
+@mutant(
+    "a read that tombstones foil has failed",
+    DEAD,
+    f"{RULES}::test_a_repair_does_not_go_on_from_old_histories_of_a_buried_file",
+)
+def foiled_reads_go_unnoticed() -> None:
+    """A repair puts barrier after barrier on a live object, planned from old histories of a buried one."""
+    returns(repair.JointRead.is_foiled, False)
+
+
 SIMULATED = "tests/simulation/test_burials.py::test_a_few_seeds_bury_and_break_no_rule"
 
 
