@@ -104,7 +104,9 @@ def test_a_learner_that_a_liar_tells_the_earliest_record_of_a_removal_takes_no_c
     yard.stores[0].set_history(FILE, ReplicaHistory((first,)))
     yard.start(3).begin()
     let_start(yard)
-    assert yard.history(3, FILE).records == (first,)
+    (learnt,) = yard.history(3, FILE).records
+    assert learnt.segment == first.segment
+    assert learnt.lt < yard.history(1, FILE).base.current(FILE), "it has forgotten the barrier"
     (reply,) = yard.deliver(3, CLIENT, held_back)
     assert parse_reply_untrusted(reply, ((FILE,),), 6)[1].status is Status.CULLED
     assert yard.query(getting(FILE))[0].status is nfsstat3.NFS3ERR_STALE
