@@ -109,7 +109,7 @@ async def _has_never_had_files(core: QuClient) -> bool:
 async def _collect(survey: Survey) -> str:
     await _require_same_file(survey.core)
     if await _has_never_had_files(survey.core):
-        log.info("gc: this file system has never had a file, so no block is taken for garbage")
+        log.info("gc: 0 files, and there never were any: no block is taken for garbage")
         return ""
     done = await collect(survey, int(survey.core.cluster.times.gc_grace_s * 1e9))
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
