@@ -35,6 +35,11 @@ def test_a_repair_ends_although_each_of_its_barriers_succeeds() -> None:
     _clean([_plan(10007)])
 
 
+def test_a_query_asks_by_name_however_many_rounds_it_has_taken() -> None:
+    """Only one server has the newest versions as its heads, and they are found after the first back-off."""
+    _clean([Plan(21438, 1, mode="liveness", workload="burials")])
+
+
 def test_many_seeds_walk_every_path() -> None:
     plans = [_plan(seed) for seed in range(1000, 1060)]
     plans += [_plan(seed, b=b, t=t) for b, t in ((1, 2), (2, 2), (3, 3)) for seed in range(1000, 1006)]

@@ -72,6 +72,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
                 whole_from = next((s for s in order if s in context.rpc.reachable), order[0])
                 break
         asked_for_all = [item for item in pending if item.everyone_whole]
+        asked_by_name = [item for item in pending if item.at is not None]
         views_max = context.limits.views_tried_max
         phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, len(items) == 1, views_max)
         yield phase
@@ -96,7 +97,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             continue  # there is room for some of them in each reply
         attempt += 1
         if attempt > _QUICK_RETRIES:
-            for item in pending:
+            for item in asked_by_name:  # in vain; versions that this round has found are still to be asked for
                 item.at = None
             yield context.backoff(attempt)
     for item in items:
