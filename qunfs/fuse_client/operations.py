@@ -52,6 +52,8 @@ from qunfs.objects.codes import NAME_MAX
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 """Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
+_FMODE_EXEC: Final = 0x20
+"""Among the flags of an open by execve(2)."""
 
 
 class QunfsOperations(pyfuse3.Operations):
@@ -282,9 +284,13 @@ class QunfsOperations(pyfuse3.Operations):
         handle.thread = thread
         self._handles[number] = handle
         handle.writes = flags & os.O_ACCMODE != os.O_RDONLY
+        handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
             handle.file.writers.add(number)
         return number
+
+    def _is_running(self, inode: int) -> bool:
+        return any(handle.executes and handle.file.object == inode for handle in self._handles.values())
 
     @part_of_open
     @handler
@@ -300,6 +306,8 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
+        if flags & (os.O_ACCMODE | os.O_TRUNC) == os.O_RDONLY | os.O_TRUNC and self._is_running(inode):
+            raise pyfuse3.FUSEError(errno.ETXTBSY)  # the kernel would refuse it only after the file has been emptied
         if self._reopenings is not None:
             self._reopenings.arrived(inode, ctx.pid)
         handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))

@@ -378,8 +378,11 @@ def test_running_program_is_not_written(program):
         for flags in (os.O_WRONLY, os.O_RDWR, os.O_RDONLY | os.O_TRUNC):
             with refused(errno.ETXTBSY):
                 open_("f", flags)
+            assert os.stat("f").st_size == os.stat("/bin/sleep").st_size
         open_("f")
     open_("f", os.O_WRONLY)
+    open_("f", os.O_RDONLY | os.O_TRUNC)
+    assert os.stat("f").st_size == 0
 
 
 def test_program_that_is_written_does_not_run(program):
