@@ -25,4 +25,4 @@ def sample(operations: int, memory_mb: float, disk_mb: float, tombstones: int = 
     replica = {"memory_mb": memory_mb, "disk_mb": disk_mb, "tombstones": tombstones}
     speed = {"operations": operations, "ops_per_s": operations, "cpu_us_per_op": 1e6 / operations, "p99_us": 1000}
     processes = {"replica 0": replica, "mount": {"memory_mb": 40, "disk_mb": 1}}
-    return {"at_s": 1, **speed, "foreign_cpu": 0, "processes": processes}
+    return {"at_s": 1, **speed, "passthrough_ops_per_s": 5 * operations, "foreign_cpu": 0, "processes": processes}

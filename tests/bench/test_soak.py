@@ -42,3 +42,10 @@ def test_the_last_sixth_is_compared_with_the_second():
     assert rows["disk of replicas, MB"]["ratio"] == 1.2
     assert "disk of block servers, MB" not in rows
     assert drift(second) == []
+
+
+@pytest.mark.parametrize(("passthrough", "ratio"), [(500, 1), (1000, 0.5)])
+def test_a_machine_that_gets_slower_is_told_from_a_file_system_that_does(passthrough, ratio):
+    last = sample(100, 1, 1) | {"passthrough_ops_per_s": passthrough}
+    rows = {row["what"]: row["ratio"] for row in drift([*[sample(200, 1, 1)] * 5, last])}
+    assert (rows["operations/s"], rows["speed, % of the passthrough's"]) == (0.5, ratio)

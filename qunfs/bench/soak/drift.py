@@ -36,9 +36,13 @@ def _rate(seconds_per_op: Callable[[Figures], float]) -> _Figure:
     return lambda samples: 1 / fmean(map(seconds_per_op, samples), [sample["operations"] for sample in samples])
 
 
+_OURS: Final = _rate(lambda sample: 1 / sample["ops_per_s"])
+_PASSTHROUGH: Final = _rate(lambda sample: 1 / sample["passthrough_ops_per_s"])
 _WHOSE: Final = {"all": "", "replicas": REPLICA, "block servers": BLOCK_SERVER, "mount": MOUNT}
 _FIGURES: Final[dict[str, _Figure]] = {
-    "operations/s": _rate(lambda sample: 1 / sample["ops_per_s"]),
+    "operations/s": _OURS,
+    "operations/s of a passthrough": _PASSTHROUGH,
+    "speed, % of the passthrough's": lambda samples: 100 * _OURS(samples) / _PASSTHROUGH(samples),
     "operations per CPU second": _rate(lambda sample: sample["cpu_us_per_op"] / 1e6),
     "p99, ms": _mean(lambda sample: sample["p99_us"] / 1000),
     "others' share of the CPUs": _mean(lambda sample: sample["foreign_cpu"]),

@@ -19,8 +19,10 @@ def soak(records: Sequence[Figures]) -> "Figure | None":
 
 
 def _panels(samples: Sequence[Figures]) -> dict[str, list[Line]]:
+    minutes = [one["at_s"] / 60 for one in samples]
+
     def whole(name: str, scale: float = 1.0) -> list[Line]:
-        return [Line("", [one["at_s"] / 60 for one in samples], [one[name] * scale for one in samples])]
+        return [Line("", minutes, [one[name] * scale for one in samples])]
 
     def each(name: str) -> list[Line]:
         lines = {process: Line(process.rstrip(" 0123456789")) for process in samples[0]["processes"]}
@@ -31,6 +33,9 @@ def _panels(samples: Sequence[Figures]) -> dict[str, list[Line]]:
 
     return {
         "operations/s": whole("ops_per_s"),
+        "% of a passthrough": [
+            Line("", minutes, [100 * one["ops_per_s"] / one["passthrough_ops_per_s"] for one in samples])
+        ],
         "p99, ms": whole("p99_us", 1e-3),
         "CPU per operation, ms": whole("cpu_us_per_op", 1e-3),
         "memory, MB": each("memory_mb"),

@@ -12,6 +12,7 @@ from qunfs.bench.mounted import NOT_COUNTED, traffic
 from qunfs.bench.soak.churn import Churn
 from qunfs.bench.soak.drift import PARTS, drift
 from qunfs.bench.soak.sampling import MOUNT, Sampler
+from qunfs.bench.soak.yardstick import EVERY, Yardstick, yardstick
 from qunfs.bench.system import System, processes_of, remount
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
@@ -46,7 +47,8 @@ class Soak:
             for made in range(self._files):
                 self._churn.grow()
                 self._tell(f"{made + 1:,} of {self._files:,} files made")
-            self._soak(seconds)
+            with yardstick(self._system.scratch) as beside:
+                self._soak(seconds, beside)
             self._step("reading the live files through a new mount")
             remount(self._system, self._options)
             self._churn.check()
@@ -54,25 +56,28 @@ class Soak:
         except OSError as error:
             raise LocalError(f"{error.filename or self._system.mountpoint}: {error.strerror}") from error
 
-    def _look(self) -> Look:
+    def _look(self, beside: Yardstick) -> Look:
         pids = self._servers.pids()
-        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids}))
+        return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, beside.pid}))
 
-    def _soak(self, seconds: float) -> None:
+    def _soak(self, seconds: float, beside: Yardstick) -> None:
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
-        sampler, latencies = Sampler(self._system, self._servers), self._latencies_ns
-        self._first, mount = self._look(), sampler.mount_pid
+        sampler, latencies = Sampler(self._system, self._servers, beside), self._latencies_ns
+        self._first, mount = self._look(beside), sampler.mount_pid
         began, began_cpu_s = time.monotonic(), cpu_s(mount)
         samples: list[Figures] = []
         for number in range(1, PARTS * per_part + 1):
             done, until = len(latencies), began + seconds * number / (PARTS * per_part)
             while len(latencies) == done or time.monotonic() < until:
+                if not (len(latencies) - done) % EVERY:
+                    beside.transaction()
                 start = time.perf_counter_ns()
                 self._churn.transaction()
                 latencies.append(time.perf_counter_ns() - start)
             samples = [*samples, sampler.sample(time.monotonic() - began, latencies[done:])]
-            self._so_far = (samples, len(latencies), self._look(), cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
+            last = self._look(beside)
+            self._so_far = (samples, len(latencies), last, cpu_s(mount) - began_cpu_s, rss_bytes(mount) / 1e6)
             (self._tell if number % per_part else self._step)(_line(samples[-1], seconds))
 
     def record(self) -> Figures | None:

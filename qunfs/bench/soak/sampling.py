@@ -11,6 +11,7 @@ from qunfs.bench.measuring.document import Figures, per, significant
 from qunfs.bench.measuring.latencies import summary
 from qunfs.bench.measuring.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
 from qunfs.bench.measuring.runs import Servers
+from qunfs.bench.soak.yardstick import Yardstick
 from qunfs.bench.system import System, processes_of
 from qunfs.block_server.supervisor import block_pid
 from qunfs.protocol.model.errors import LocalError
@@ -37,8 +38,8 @@ def disk_bytes(top: Path) -> int:
 class Sampler:
     """Of a system that is mounted.  Its processes are named by their kind, and by their server if they have one."""
 
-    def __init__(self, system: System, servers: Servers) -> None:
-        self._system, self._servers = system, servers
+    def __init__(self, system: System, servers: Servers, beside: Yardstick) -> None:
+        self._system, self._servers, self._beside = system, servers, beside
         cluster, (mount,) = system.cluster, mounts.records(system.cluster)
         self.mount_pid: Final = mount.pid
         self._lasting = {MOUNT: (mount.pid, Path(mount.contents))}
@@ -47,10 +48,10 @@ class Sampler:
         for server in range(cluster.n) if cluster.replicates_contents else ():
             place = cluster.blocks_directory(server)
             self._lasting[f"{BLOCK_SERVER} {server}"] = (block_pid(cluster, server) or 0, place)
-        self._cpu_s, self._moment = self._spent_s(self._pids(0.0)), moment(())
+        self._cpu_s, self._moment = self._spent_s(self._pids(0.0)), moment([beside.pid])
 
     def _pids(self, at_s: float) -> dict[str, list[int]]:
-        running = set(processes_of(self._system.directory))
+        running = set(processes_of(self._system.directory)) - {self._beside.pid}
         pids = {name: [pid] for name, (pid, _) in self._lasting.items()}
         if self._system.cluster.replicates_contents:
             pids[UPKEEP] = list(running - {pid for pid, _ in self._lasting.values()})
@@ -67,7 +68,7 @@ class Sampler:
         pids, done = self._pids(at_s), len(latencies_ns)
         before, now = self._cpu_s, self._spent_s(pids)
         self._cpu_s = {name: max(before[name], now[name]) for name in pids}  # an ended child is missed for a while
-        earlier, self._moment = self._moment, moment(())
+        earlier, self._moment = self._moment, moment([self._beside.pid])
         spent_us = {name: (self._cpu_s[name] - before[name]) * 1e6 for name in pids}
         each: dict[str, Figures] = {
             name: {
@@ -83,6 +84,7 @@ class Sampler:
             "at_s": round(at_s, 1),
             "operations": done,
             "ops_per_s": per(done, sum(latencies_ns) / 1e9),
+            "passthrough_ops_per_s": significant(self._beside.ops_per_s()),
             "p99_us": summary(latencies_ns)["p99"],
             "cpu_us_per_op": per(sum(spent_us.values()), done),
             "foreign_cpu": significant(foreign(earlier, self._moment, sum(spent_us.values()) / 1e6).share),
