@@ -11,6 +11,7 @@ from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, GENERATION_ROW
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.removal import removed_at
 
 _VALUE_ROW: Final = b"n"
 _VALUE_MAX: Final = (1 << 63) - 1
@@ -37,7 +38,10 @@ def increment(views: Mapping[int, ObjectView], context: Context) -> bytes | Meth
 @REGISTRY.query("counter.fetch")
 def fetch(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """The value; a counter never touched is zero."""
-    return pack(_value(_only(views, context, NO_ARGUMENT)))
+    view = _only(views, context, NO_ARGUMENT)
+    if removed_at(view) is not None:  # a tombstone has no type that could be the wrong one
+        raise ValueError("not a counter")
+    return pack(_value(view))
 
 
 def _only(views: Mapping[int, ObjectView], context: Context, takes: Shapes) -> ObjectView:

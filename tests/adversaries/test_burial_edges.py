@@ -6,11 +6,12 @@ import pytest
 
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import COUNTER_TYPE, ROOT
 from qunfs.protocol.model.classify import setup
-from qunfs.protocol.model.errors import OutcomeUnknown
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Recall, Status
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
@@ -200,3 +201,12 @@ def test_a_dead_file_stays_dead_and_its_directory_alive_through_lost_disks_and_f
     assert yard.query(getting(FILE), client=client)[0].status is nfsstat3.NFS3ERR_STALE
     assert yard.update(creating(FILE, b"g"), client).status is nfsstat3.RETRY
     assert yard.update(creating(OTHER, b"f"), client).ok
+
+
+def test_a_buried_file_is_no_counter_that_was_never_touched() -> None:
+    yard = Graveyard()
+    yard.remove(ALL)
+    yard.sweep([*ALL, *ALL])
+    assert yard.buried() == [*ALL]
+    with pytest.raises(OperationRefused):
+        yard.query(Call("counter.fetch", ((FILE, COUNTER_TYPE),), NO_ARGUMENT, getting(FILE).credentials))
