@@ -30,7 +30,7 @@ from qunfs.objects.state import (
     unpack_header,
 )
 from qunfs.objects.topology import bump
-from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
+from qunfs.protocol.model.operation import FIRST_ROW, TYPE_KEY, ObjectView
 from qunfs.protocol.model.removal import make_final, removed_at
 
 MENDS_MAX: Final = 4096
@@ -38,7 +38,6 @@ MENDS_MAX: Final = 4096
 
 _ROWS_BYTES_MAX: Final = 512 * 1024
 """Half of Limits.answer_bytes_max."""
-_FIRST_ROW: Final = b"\x01"
 _AFTER_ENTRY_ROWS: Final = bytes((ENTRY_ROWS[0] + 1,))
 _AFTER_COOKIE_ROWS: Final = bytes((COOKIE_ROWS[0] + 1,))
 _DIRECTORY: Final = int(ftype3.NF3DIR)
@@ -276,7 +275,7 @@ def may_end(call: Invocation) -> bool:
     view = call.views[obj]
     if obj == ROOT or not is_valid(obj) or view.get(TYPE_KEY) is None or removed_at(view) is not None:
         return False
-    for _ in view.scan(_FIRST_ROW):
+    for _ in view.scan(FIRST_ROW):
         return False
     return True
 

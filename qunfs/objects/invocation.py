@@ -14,11 +14,17 @@ from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
 from qunfs.protocol.model.lease import MARK_KEY
-from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Context, Credentials, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import (
+    FIRST_ROW,
+    TYPE_KEY,
+    Context,
+    Credentials,
+    MethodFailed,
+    ObjectView,
+)
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.removal import make_final
 
-_FIRST_ROW: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 _OK: Final = int(nfsstat3.NFS3_OK)
 _DIRECTORY_TYPE: Final = DIRECTORY_TYPE.encode()
 _ATTRIBUTES_TYPE: Final = ATTRIBUTES_TYPE.encode()
@@ -77,7 +83,7 @@ class Node:
         """Bring the state up to date and return the attribute row (nlink 0 when the object went away)."""
         row = self.attributes.pack()
         if self.removed:
-            for key, _ in list(self.view.scan(_FIRST_ROW)):
+            for key, _ in list(self.view.scan(FIRST_ROW)):
                 self.view.delete(key)
             self.view.delete(MARK_KEY)
             make_final(self.view, now)
@@ -145,7 +151,7 @@ class Invocation:
         view = self.views[obj]
         if view.get(TYPE_KEY) is not None:
             raise Refusal(nfsstat3.RETRY)
-        for _ in view.scan(_FIRST_ROW):
+        for _ in view.scan(FIRST_ROW):
             raise Refusal(nfsstat3.RETRY)
         # whatever the operation says: a wrong one would last
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)

@@ -19,6 +19,8 @@ from qunfs.protocol.model.packing import pack
 
 RESERVED_PREFIX: Final = b"\x00"
 """Keys of an object's state that methods never see."""
+FIRST_ROW: Final = b"\x01"
+"""The first key that they do see."""
 
 SESSION_BYTES: Final = 16
 NO_SESSION: Final = bytes(SESSION_BYTES)

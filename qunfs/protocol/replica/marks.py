@@ -1,13 +1,9 @@
 """What the marks of delegated objects mean for an update (docs/delegations.md)."""
 
-from typing import Final
-
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers
-from qunfs.protocol.model.operation import RESERVED_PREFIX, TYPE_KEY, Operation
+from qunfs.protocol.model.operation import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import Overlay
-
-_FIRST_ROW: Final = b"\x01"
 
 Writes = dict[bytes, bytes | None]
 Earlier = dict[int, Writes]
@@ -43,7 +39,7 @@ def with_report(answer: bytes, lease: bytes, views: dict[int, Overlay], earlier:
             rows = _written(view, earlier.get(obj))
             if MARK_KEY in rows:
                 rows = {MARK_KEY: lease, TYPE_KEY: view.get(TYPE_KEY)}
-                rows.update(view.scan(_FIRST_ROW))
+                rows.update(view.scan(FIRST_ROW))
             else:
                 rows = _without_reserved(rows)
             changes.append((obj, list(rows.items())))
