@@ -132,9 +132,13 @@ class Handshake:
         """Give up."""
         if self.over:
             return
-        self.over = True
+        self._end()
         self._drop_socket()
         self._owner.broken(self, reason)
+
+    def _end(self) -> None:
+        """A method of its own in ``_step`` is a cycle, which would keep the TLS buffers long after the connection."""
+        self.over, self._step = True, _nothing
 
     def _connect_next(self, reason: str) -> None:
         """Call the next address; ``reason`` is why the one before did not do."""
@@ -291,7 +295,7 @@ class Handshake:
     def _establish(self, sock: socket.socket, peer: Peer, payloads: list[bytes]) -> None:
         if self._owner.peers.identify_untrusted(self._channel.peer_certificate()) != peer:
             raise MalformedMessage(f"{peer} has other keys by now")  # since it was identified
-        self.over = True
+        self._end()
         self._socket = None
         self._owner.unwatch(sock.fileno())
         channel = None if self.local else self._channel
@@ -299,6 +303,10 @@ class Handshake:
         connection.file_version = self._channel.version_untrusted()
         self._owner.established(self, connection)
         connection.resume(payloads)
+
+
+def _nothing(_sock: socket.socket) -> None:
+    """The step of a handshake that is over."""
 
 
 def _call(address: Address) -> socket.socket:

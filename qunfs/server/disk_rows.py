@@ -22,8 +22,8 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_journal
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 
-ROWS_MAX: Final = 8_192
-"""Rows that wait in memory before they are applied, which then stalls a request for some 20 ms."""
+ROWS_MAX: Final = 2_048
+"""Rows that wait in memory before they are applied, which stalls requests.  In a large store each has its own page."""
 _ROWS_SURE: Final = 64
 _LOGGED_SURE: Final = 64 << 10
 """Blocks are first reserved for this many rows and bytes of log, and doubled whenever that is not enough."""

@@ -178,9 +178,13 @@ class Service:
         """Serve until SIGTERM or SIGINT.  Raises StorageError."""
         self._store.wait_for_room(self._wait_for_room)
         busy = self._replica.busy()
+        collector = garbage_collection.Collector(time.monotonic())
         with self._stopping.waking(self._reactor):
             while self._stopping.signal is None:
-                if time.monotonic() >= self._next_look or self._store.checkpoints != self._checkpoints_seen:
+                now = time.monotonic()
+                if now >= collector.due:
+                    collector.step(now)
+                if now >= self._next_look or self._store.checkpoints != self._checkpoints_seen:
                     self._look_around()
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False

@@ -1,7 +1,11 @@
 """What our processes do about their garbage."""
 
+import gc
 import subprocess
 import sys
+import weakref
+
+from qunfs.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, Collector
 
 ENDING = """
 import contextlib
@@ -38,3 +42,24 @@ def test_a_command_ends_without_taking_its_modules_apart() -> None:
     told = said_by("--version")
     assert told.startswith("qunfs ")
     assert "taken apart" not in told
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.itself = self
+
+
+def test_a_collector_looks_at_an_object_once_and_then_only_rarely() -> None:
+    gc.disable()
+    try:
+        collector, lasting = Collector(0.0), Cycle()
+        young, old = weakref.ref(Cycle()), weakref.ref(lasting)
+        collector.step(YOUNG_EVERY_S)
+        assert young() is None
+        del lasting
+        collector.step(ALL_EVERY_S - 1)
+        assert old() is not None
+        collector.step(ALL_EVERY_S)
+        assert old() is None
+    finally:
+        gc.enable()

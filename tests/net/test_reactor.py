@@ -1,6 +1,7 @@
 """The reactor: coalescing, bounds, ends of connections, wake-ups."""
 
 import contextlib
+import gc
 import os
 import resource
 import select
@@ -13,6 +14,7 @@ import pytest
 
 from qunfs.net import reactor as reactor_module
 from qunfs.net.connection import send_each
+from qunfs.net.handshake import Handshake
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.protocol.model.errors import LocalError
@@ -214,6 +216,24 @@ def test_garbage_instead_of_tls_is_turned_away(bench: Any) -> None:
     bench.until(lambda: raw.hung_up, server, raw)
     assert server.reactor.strangers_refused == 1
     assert not at_client.closed
+
+
+def test_handshakes_that_are_over_are_freed_without_a_search_for_garbage(bench: Any) -> None:
+    def handshakes() -> int:
+        return sum(type(thing) is Handshake for thing in gc.get_objects())
+
+    server, client = bench.server(), bench.client()
+    gc.collect()
+    before = handshakes()
+    gc.disable()
+    try:
+        bench.connect(client, server)
+        raw = bench.raw(server)
+        raw.socket.sendall(b"GET / HTTP/1.1\r\n\r\n")
+        bench.until(lambda: raw.hung_up, server, raw)
+        assert handshakes() == before
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("reset", [False, True])

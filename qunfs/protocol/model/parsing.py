@@ -5,7 +5,7 @@ request is made by ``tuple.__new__``, since a NamedTuple's own constructor is Py
 """
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, Final
 
@@ -448,21 +448,22 @@ def _with_vectors_untrusted(reply: Reply, vectors: bytes, size: int) -> Reply:
     if len(vectors) != pending_vectors(reply) * size:
         raise MalformedMessage("more or fewer vectors of MACs than histories")
     each = iter([vectors[at : at + size] for at in range(0, len(vectors), size)])
-
-    def of(shown: Shown) -> Shown:
-        return Shown(shown.history, next(each)) if shown.vector else shown
-
-    def of_result(result: QueryResult) -> QueryResult:
-        result = result._replace(histories=tuple([of(shown) for shown in result.histories]))
-        if result.followed is None:
-            return result
-        return result._replace(followed=result.followed._replace(history=of(result.followed.history)))
-
     if isinstance(reply, UpdateReply):
-        return reply._replace(histories=tuple([of(shown) for shown in reply.histories]))
+        return reply._replace(histories=tuple([_with_vector(shown, each) for shown in reply.histories]))
     if isinstance(reply, QueryReply):
-        return QueryReply(tuple([of_result(result) for result in reply.results]))
+        return QueryReply(tuple([_result_with_vectors(result, each) for result in reply.results]))
     return reply
+
+
+def _with_vector(shown: Shown, each: Iterator[bytes]) -> Shown:
+    return Shown(shown.history, next(each)) if shown.vector else shown
+
+
+def _result_with_vectors(result: QueryResult, each: Iterator[bytes]) -> QueryResult:
+    result = result._replace(histories=tuple([_with_vector(shown, each) for shown in result.histories]))
+    if result.followed is None:
+        return result
+    return result._replace(followed=result.followed._replace(history=_with_vector(result.followed.history, each)))
 
 
 def _shown_untrusted(value: object, obj: int, expected: ReplicaHistory | None = None) -> Shown:
