@@ -68,6 +68,9 @@ class Journal:
                 )
             if os.fstat(self._file).st_size != size:
                 raise StorageError(f"{path} has been cut or extended")
+            if durable:  # a large folio in the page cache makes each small write into it go over all its blocks
+                os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_DONTNEED)
+                os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
             self._map = None if durable else mmap.mmap(self._file, size)
         except BaseException:
             os.close(self._file)
