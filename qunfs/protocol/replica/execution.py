@@ -91,7 +91,8 @@ def run_update(
     leases = in_the_way(operation, views)
     if leases:
         return Execution(Code.DELEGATED, leases, effective=False)
-    final = [obj for obj, view in views.items() if view.get(FINAL_KEY) is not None]
+    # members that name none of them may have an effect; a lone method looks for itself
+    final = [obj for obj, view in views.items() if view.get(FINAL_KEY) is not None] if operation.members else []
     views = with_removed(operation, views)
     if not operation.members:
         execution = _run_marked(method, operation, views, _NOTHING_EARLIER, True)
