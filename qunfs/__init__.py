@@ -1,6 +1,6 @@
 """qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol.
 
-docs/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
+docs/reference/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
 """
 
 from importlib import import_module as _import_module

@@ -1,1 +1,1 @@
-"""The parts of ``import qunfs`` that no other package has (docs/api.md)."""
+"""The parts of ``import qunfs`` that no other package has (docs/reference/api.md)."""

@@ -1,4 +1,4 @@
-"""The block servers of a cluster, for programs that run trio (docs/block-servers.md)."""
+"""The block servers of a cluster, for programs that run trio (docs/internals/file-layer.md)."""
 
 import errno
 import os

@@ -127,7 +127,7 @@ def scrub(
     loaded, name = _replicated(directory, client, changes=not dry_run)
     old = None if source is None else cluster.load(source)
     if old is not None and old.key_fingerprint != loaded.key_fingerprint:
-        raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/dump.md)")
+        raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)")
     done = run_scrub(loaded, name, wait, quick=quick, dry_run=dry_run, source=old)
     if as_json:
         lost = [path for _, path in done.lost]

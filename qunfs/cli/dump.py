@@ -31,7 +31,7 @@ def dump(
     still: Annotated[
         float,
         typer.Option(
-            min=0.0, metavar="SECONDS", help="How long to wait for a moment in which nothing changes; see docs/dump.md."
+            min=0.0, metavar="SECONDS", help="How long to wait for a moment in which nothing changes; see docs/guides/backup.md."
         ),
     ] = 30.0,
     client: ClientName = None,

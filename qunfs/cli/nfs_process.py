@@ -157,7 +157,7 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
         async with trio.open_nursery() as nursery:
             if request.portmapper:
                 await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
-                log.info("locks are for other machines: a mount on this one needs nolock (docs/nfs-locks.md)")
+                log.info("locks are for other machines: a mount on this one needs nolock (docs/guides/nfs.md)")
             nursery.start_soon(
                 keep_record,
                 request.cluster,

@@ -1,4 +1,4 @@
-"""Byzantine quorum registers on the servers of a cluster, for programs that run trio (docs/registers.md)."""
+"""Byzantine quorum registers on the servers of a cluster, for programs that run trio (docs/reference/api.md)."""
 
 import time
 from collections.abc import AsyncIterator

@@ -67,7 +67,7 @@ async def histories_of(
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
-    """Whether the histories of a quorum end in one record that is no barrier (docs/protocol.md, "Settled objects")."""
+    """Whether the histories of a quorum end in one record that is no barrier (docs/internals/protocol.md, "Settled objects")."""
     holders: dict[Candidate, int] = {}
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server

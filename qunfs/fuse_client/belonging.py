@@ -46,7 +46,7 @@ def _admit(cluster: Cluster, folder: Path) -> None:
     if objection := _objection(cluster, folder):
         command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
         raise LocalError(
-            f"contents folder {folder} {objection}: for a trial use a copy of it (docs/dump.md); "
+            f"contents folder {folder} {objection}: for a trial use a copy of it (docs/guides/backup.md); "
             f"if no other cluster needs it any more: {command}"
         )
     if not (folder / NAME).exists():

@@ -1,1 +1,1 @@
-"""/metrics for Prometheus (docs/monitoring.md).  Only a process that is asked for it imports any of this."""
+"""/metrics for Prometheus (docs/guides/monitoring.md).  Only a process that is asked for it imports any of this."""

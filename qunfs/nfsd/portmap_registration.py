@@ -50,7 +50,7 @@ async def _register(entries: Sequence[Entry]) -> None:
             if (other.program, other.version) in wanted and other not in entries:
                 raise LocalError(
                     f"rpcbind knows another {_RIVALS.get(other.program, 'NFS server')} on port {other.port}: stop it, "
-                    "or give this server a network namespace of its own (docs/nfs-locks.md); "
+                    "or give this server a network namespace of its own (docs/guides/nfs.md); "
                     f"if it has ended, run: rpcinfo -d {other.program} {other.version}"
                 )
         for entry in entries:

@@ -1,4 +1,4 @@
-"""Lease objects, and delegating an existing object to a lease (docs/delegations.md).
+"""Lease objects, and delegating an existing object to a lease (docs/internals/file-layer.md).
 
 A method of a lease object answers (serial number, state) as it leaves them.  Replicas admit an update only with a
 lease of its own client, so ``context.lease`` says who calls.

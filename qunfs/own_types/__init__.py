@@ -1,4 +1,4 @@
-"""Object types that users write, and replicas serve beside the file system's (docs/api.md).
+"""Object types that users write, and replicas serve beside the file system's (docs/reference/api.md).
 
 Nobody has checked that such a method is deterministic, and replicas whose states differ can neither answer nor be
 rebuilt.  So every call is a query first, its *trial*, which keeps no change and tells the digest of what would come of

@@ -1,1 +1,1 @@
-"""Looking after replicated contents, and what clients tell each other of it (docs/contents-upkeep.md)."""
+"""Looking after replicated contents, and what clients tell each other of it (docs/guides/contents.md)."""

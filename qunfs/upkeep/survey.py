@@ -103,7 +103,7 @@ class Survey:
     async def _settle(self, servers: Sequence[int]) -> None:
         """A killed client's commit can escape one quorum and be completed by another days later.
 
-        After this it has either happened or never will (docs/protocol.md, "Settled objects").  Each object is looked
+        After this it has either happened or never will (docs/internals/protocol.md, "Settled objects").  Each object is looked
         at twice, and lists that agree are as good as the first look.
         """
         self.inventory.take_unsettled(TOPOLOGY)

@@ -1,4 +1,4 @@
-"""A client alone keeps to its bound against liars with excuses (docs/protocol.md, "A client alone")."""
+"""A client alone keeps to its bound against liars with excuses (docs/internals/protocol.md, "A client alone")."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What peers vouched for long ago (docs/protocol.md, "Vouched adoption")."""
+"""What peers vouched for long ago (docs/internals/protocol.md, "Vouched adoption")."""
 
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Status, Type

@@ -1,4 +1,4 @@
-"""Adoption ends in time, though a fetch is slow or too few can vouch (docs/protocol.md, "Vouched adoption").
+"""Adoption ends in time, though a fetch is slow or too few can vouch (docs/internals/protocol.md, "Vouched adoption").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """

@@ -1,4 +1,4 @@
-"""The examples of docs/api.md, as they stand there: each names its file, and says in comments what it prints."""
+"""The examples of docs/reference/api.md, as they stand there: each names its file, and says in comments what it prints."""
 
 import re
 import subprocess
@@ -10,7 +10,7 @@ import qunfs
 from qunfs import processes
 from qunfs.native import ROOT
 
-BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/api.md").read_text(), re.DOTALL)
+BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/api.md").read_text(), re.DOTALL)
 EXAMPLES = {block.partition("\n")[0].removeprefix("# "): block for block in BLOCKS}
 
 MISTAKES = """\

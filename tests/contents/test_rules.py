@@ -1,4 +1,4 @@
-"""The rules of docs/contents.md, between mounts."""
+"""The rules of docs/guides/contents.md, between mounts."""
 
 import os
 import random

@@ -1,4 +1,4 @@
-"""The rules of docs/delegations.md, "Gathering"."""
+"""The rules of docs/internals/file-layer.md, "Gathering"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rules of docs/protocol.md, "Groups"."""
+"""The rules of docs/internals/protocol.md, "Groups"."""
 
 from dataclasses import replace
 

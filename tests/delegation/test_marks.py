@@ -1,4 +1,4 @@
-"""The rules of docs/delegations.md, "Marks"."""
+"""The rules of docs/internals/file-layer.md, "Marks"."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The rules of docs/delegations.md, "Recalls"."""
+"""The rules of docs/internals/file-layer.md, "Recalls"."""
 
 from dataclasses import replace
 

@@ -20,7 +20,7 @@ from tests.support.programs import eventually, needs_fuse
 pytestmark = needs_fuse
 
 GENERATOR = Path("/lib/systemd/system-generators/systemd-fstab-generator")
-MANUAL = Path(__file__).parents[2] / "docs/mounting.md"
+MANUAL = Path(__file__).parents[2] / "docs/guides/mounting.md"
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""MOUNT, handles, and who is let in as whom (docs/nfs.md, "Who may do what")."""
+"""MOUNT, handles, and who is let in as whom (docs/guides/nfs.md, "Who may do what")."""
 
 from types import SimpleNamespace
 

@@ -1,4 +1,4 @@
-"""Who is served at all, and what the others are told (docs/nfs.md, "Who may do what")."""
+"""Who is served at all, and what the others are told (docs/guides/nfs.md, "Who may do what")."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Clients on TCP that are many, slow or rude (docs/nfs.md, "Limits")."""
+"""Clients on TCP that are many, slow or rude (docs/guides/nfs.md, "Limits")."""
 
 import contextlib
 import errno

@@ -1,4 +1,4 @@
-"""Vouched adoption and object sync, as replicas do it among each other (docs/protocol.md)."""
+"""Vouched adoption and object sync, as replicas do it among each other (docs/internals/protocol.md)."""
 
 from collections.abc import Sequence
 from dataclasses import replace

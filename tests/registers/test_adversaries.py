@@ -1,4 +1,4 @@
-"""What docs/registers.md promises, held against unfinished writes, busy programs, changed keys and bad disks."""
+"""What docs/reference/api.md promises, held against unfinished writes, busy programs, changed keys and bad disks."""
 
 import shutil
 import signal

@@ -153,7 +153,7 @@ def test_registers_have_their_values_and_take_new_ones(old):
 
 
 def test_the_dump_loads_whole(old):
-    """By the commands of docs/dump.md."""
+    """By the commands of docs/guides/backup.md."""
     new = cluster.create(old.place / "new", b=0, clients=1)
     folder = new.contents_directory("client-1")
     if old.kind == "replicated":

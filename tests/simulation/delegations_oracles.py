@@ -66,7 +66,7 @@ class Asked:
 
 
 class DelegationOracles(TreeOracles):
-    """The invariants of runs on files, and the promises of docs/semantics.md about delegations."""
+    """The invariants of runs on files, and the promises of docs/reference/semantics.md about delegations."""
 
     def __init__(self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock) -> None:
         super().__init__(quorums, (), malevolent)

@@ -44,7 +44,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
         "--add-to", type=Path, metavar="FILE", help="go on where the runs ended that this file has counted; it is kept"
     )
     parser.add_argument("--without-mutants", action="store_true", help="leave the mutants' table out")
-    parser.add_argument("--output", type=Path, default=ROOT / "docs/results/simulation.md", metavar="FILE")
+    parser.add_argument("--output", type=Path, default=ROOT / "docs/internals/testing.md", metavar="FILE")
     return parser.parse_args(argv)
 
 

@@ -1,4 +1,4 @@
-"""The first three seeds tell what they are said to tell (docs/simulation.md)."""
+"""The first three seeds tell what they are said to tell (docs/internals/testing.md)."""
 
 import re
 

@@ -1,1 +1,1 @@
-"""What replicated contents cost, beside local contents and plain copies (docs/benchmarks-contents.md)."""
+"""What replicated contents cost, beside local contents and plain copies (docs/reference/benchmarks.md)."""

@@ -1,4 +1,4 @@
-"""What a benchmark leaves behind: one JSON schema for all of them, described in docs/benchmarks.md.
+"""What a benchmark leaves behind: one JSON schema for all of them, described in docs/reference/benchmarks.md.
 
 A *document* is what one command measured.  Its ``results`` are *records*, one per configuration: medians over the
 *runs*, which are kept beside them.  A document with one record shows that record's fields at its top too.

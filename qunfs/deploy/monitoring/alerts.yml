@@ -1,4 +1,4 @@
-# Alert rules for Prometheus.  They expect the jobs qunfs-replicas, qunfs-mounts and qunfs-upkeep (docs/monitoring.md).
+# Alert rules for Prometheus.  They expect the jobs qunfs-replicas, qunfs-mounts and qunfs-upkeep (docs/guides/monitoring.md).
 groups:
   - name: qunfs
     rules:

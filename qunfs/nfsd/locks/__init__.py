@@ -1,1 +1,1 @@
-"""Locks between the clients of one server: NLM v4 and NSM (docs/nfs-locks.md)."""
+"""Locks between the clients of one server: NLM v4 and NSM (docs/guides/nfs.md)."""

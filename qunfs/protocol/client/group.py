@@ -1,4 +1,4 @@
-"""Several calls as one update (docs/protocol.md, "Groups")."""
+"""Several calls as one update (docs/internals/protocol.md, "Groups")."""
 
 from collections.abc import Sequence
 from typing import Final

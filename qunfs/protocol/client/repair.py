@@ -105,7 +105,7 @@ class _Progress:
         self._context: Final = context
         self.steps = 0
         self.cuts_chain = False
-        """Whether the siblings have outgrown one read (docs/protocol.md, "Chains of candidates")."""
+        """Whether the siblings have outgrown one read (docs/internals/protocol.md, "Chains of candidates")."""
         self._waited_at = 0
         """The step after which the client last waited for its turn; 0 if it never has."""
         self._until_turn_s = 0.0

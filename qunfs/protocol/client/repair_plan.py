@@ -117,7 +117,7 @@ class Planner:
     def _masks(
         self, obj: int, held: Sequence[Mapping[int, ReplicaHistory]], ahead: int, sides: Sequence[int] = (0,)
     ) -> Iterator[int]:
-        """The quorums whose histories are worth showing (docs/protocol.md, "Few views").
+        """The quorums whose histories are worth showing (docs/internals/protocol.md, "Few views").
 
         First the least suspected one, with as many of the servers ``ahead`` as it can hold; then one for each latest
         record, with the same servers that are ahead.  These are enough: what a view calls for follows from its latest

@@ -255,7 +255,7 @@ class Trust:
 
         With liars alone left out all correct servers accept, so that this is an explanation as long as nobody else
         contends.  With any other one that fails something new is learnt of a liar: that a server finds its MACs bad or
-        it another's, or that it refuses in any case.  There are few such things (docs/protocol.md).
+        it another's, or that it refuses in any case.  There are few such things (docs/internals/protocol.md).
         """
         if self._learnt:
             self._learnt = False

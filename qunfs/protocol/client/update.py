@@ -158,7 +158,7 @@ class _Retries:
     def _retries_at_once(self) -> bool:
         """Whether the attempt failed on histories that went stale during a pause.
 
-        Its replies brought current ones, which another pause would waste (docs/protocol.md, "Pauses").
+        Its replies brought current ones, which another pause would waste (docs/internals/protocol.md, "Pauses").
         """
         return self._just_paused and self.ahead != 0
 

@@ -1,7 +1,7 @@
 """Burial: a replica asks the others about its objects, a page at a time, and keeps only tombstones of the dead ones.
 
 It goes often through the objects that it holds as removed, and seldom through all: it may have missed a removal.
-docs/protocol.md, "Dead objects", has the argument.  Nothing waits here: replies and ticks move it on.
+docs/internals/protocol.md, "Dead objects", has the argument.  Nothing waits here: replies and ticks move it on.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,6 +1,6 @@
 """Which of the histories in a request a replica cannot believe (Figure 3, lines 1001-1002).
 
-The paper culls them and goes on.  Here the request is refused: docs/protocol.md, "Views of exactly a quorum".
+The paper culls them and goes on.  Here the request is refused: docs/internals/protocol.md, "Views of exactly a quorum".
 """
 
 from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator

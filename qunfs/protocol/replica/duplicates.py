@@ -1,4 +1,4 @@
-"""The duplicate cache: what makes an update run at most once (docs/protocol.md, "Exactly once").
+"""The duplicate cache: what makes an update run at most once (docs/internals/protocol.md, "Exactly once").
 
 It lies in the state of the update's home object, so only updates change it, and all replicas change it alike.
 

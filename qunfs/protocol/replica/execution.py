@@ -1,4 +1,4 @@
-"""Running a method on object versions, exactly once (docs/protocol.md, "Exactly once"; paper section 3.5).
+"""Running a method on object versions, exactly once (docs/internals/protocol.md, "Exactly once"; paper section 3.5).
 
 An update that its home remembers (:mod:`duplicates`) is answered and not run again, whatever repaired it forward.  The
 first update of an object also fixes its type.  All of it is object state: versioned, synced and copied like the rest.

@@ -1,4 +1,4 @@
-"""What a replica still accepts when its disk is nearly full (docs/protocol.md, "Full disks")."""
+"""What a replica still accepts when its disk is nearly full (docs/internals/protocol.md, "Full disks")."""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
 """Learning anew: a server that has lost what it had accepted takes it over from the others, object by object.
 
 Until it knows an object it is, as far as that object goes, a server that is down.  :mod:`learning_rule` says what may
-be taken over; docs/protocol.md has the argument.
+be taken over; docs/internals/protocol.md has the argument.
 
 Nothing waits here: replies and ticks move it on.
 """

@@ -1,4 +1,4 @@
-"""How much a client may leave on ids that hold nothing (docs/protocol.md, "The limit on litter").
+"""How much a client may leave on ids that hold nothing (docs/internals/protocol.md, "The limit on litter").
 
 A record on an unused id stays for good.  So a replica takes :data:`ALLOWANCE` such ids from a client, and then one a
 second.  It refuses with BUSY, which promises nothing, so replicas need not agree on the count.

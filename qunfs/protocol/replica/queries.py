@@ -1,4 +1,4 @@
-"""The replica's half of queries (docs/protocol.md, "The query rule").
+"""The replica's half of queries (docs/internals/protocol.md, "The query rule").
 
 Queries change nothing and are run on what the store holds: the newest version of each object, or one asked for by name.
 """

@@ -1,4 +1,4 @@
-"""The replica: the server's state machine (Figure 3, ``s_request``; docs/protocol.md).
+"""The replica: the server's state machine (Figure 3, ``s_request``; docs/internals/protocol.md).
 
 ``step`` takes one payload and returns what to send.  The driver runs a batch of steps in one storage transaction,
 commits, and only then sends: no history that is not yet durable leaves the replica.  A request that needs an object

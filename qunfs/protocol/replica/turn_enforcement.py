@@ -1,4 +1,4 @@
-"""Makes clients keep to their :mod:`turns`, by the :mod:`common_clock` (docs/protocol.md, "Turns")."""
+"""Makes clients keep to their :mod:`turns`, by the :mod:`common_clock` (docs/internals/protocol.md, "Turns")."""
 
 from collections.abc import Sequence
 

@@ -14,9 +14,9 @@ from qunfs.upkeep.survey import Survey
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
-LISTS = "docs/protocol.md, Lists of objects"
-REST = "docs/protocol.md, Settled objects"
-BLAME = "docs/protocol.md, Who has littered"
+LISTS = "docs/internals/protocol.md, Lists of objects"
+REST = "docs/internals/protocol.md, Settled objects"
+BLAME = "docs/internals/protocol.md, Who has littered"
 CENSUS = "tests/fsck/test_census.py::test_"
 LITTER = "tests/fsck/test_litter.py::test_"
 REVIVAL = "tests/upkeep/test_revival.py::test_"

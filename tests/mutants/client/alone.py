@@ -8,7 +8,7 @@ from tests.mutants.client._patches import leaves_unchanged, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-ALONE = "docs/protocol.md, a client alone"
+ALONE = "docs/internals/protocol.md, a client alone"
 
 RULES = "tests/protocol/test_rules_client.py"
 EXCUSES = "tests/adversaries/test_excuses.py"

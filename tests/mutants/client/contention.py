@@ -7,8 +7,8 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-TURNS = "docs/protocol.md, turns"
-NOBODY = "docs/protocol.md, what nobody can do"
+TURNS = "docs/internals/protocol.md, turns"
+NOBODY = "docs/internals/protocol.md, what nobody can do"
 
 TAKING = "tests/protocol/test_turns.py"
 BESIDE = f"{TAKING}::test_a_correct_client_has_its_share_beside_a_malevolent_one"

@@ -6,7 +6,7 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace
 
-CACHE = "docs/protocol.md, MACs say who, to whom, and of what"
+CACHE = "docs/internals/protocol.md, MACs say who, to whom, and of what"
 
 RULES = "tests/protocol/test_rules_client.py"
 
@@ -19,7 +19,7 @@ def bad_macs_are_kept() -> None:
 
 @mutant(
     "a history without MACs is asked for again",
-    "docs/protocol.md, the query rule",
+    "docs/internals/protocol.md, the query rule",
     f"{RULES}::test_what_a_client_says_that_it_holds",
 )
 def claims_without_macs() -> None:

@@ -9,7 +9,7 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-TIMES = "docs/protocol.md, the bound on time"
+TIMES = "docs/internals/protocol.md, the bound on time"
 
 RULES = "tests/protocol/test_rules_client.py"
 CLOCKS = "tests/protocol/test_rules_clocks.py"

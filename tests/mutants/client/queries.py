@@ -9,9 +9,9 @@ from tests.mutants.client._patches import always, replace_on_quorums, with_argum
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-QUERIES = "docs/protocol.md, the query rule"
-SNAPSHOTS = "docs/protocol.md, snapshots"
-NOBODY = "docs/protocol.md, what nobody can do"
+QUERIES = "docs/internals/protocol.md, the query rule"
+SNAPSHOTS = "docs/internals/protocol.md, snapshots"
+NOBODY = "docs/internals/protocol.md, what nobody can do"
 
 ANSWERING = "tests/protocol/test_query_rule.py"
 RULES = "tests/protocol/test_rules_queries.py"
@@ -203,7 +203,7 @@ def no_repair_once_answers_are_wanted_whole() -> None:
 
 @mutant(
     "a repair's proofs count for the query after it",
-    "docs/protocol.md, the query rule",
+    "docs/internals/protocol.md, the query rule",
     f"{FINDINGS}::test_what_a_repair_has_proven_holds_for_the_query_after_it",
 )
 def repairs_prove_nothing_to_queries() -> None:

@@ -79,7 +79,7 @@ def probing_by_number() -> None:
 
 @mutant(
     "who is doubted leaves a quorum",
-    "docs/protocol.md, evidence, and whom to ask last; paper 3.5",
+    "docs/internals/protocol.md, evidence, and whom to ask last; paper 3.5",
     f"{CLIENT}::test_explanations_of_bad_macs_leave_a_quorum",
 )
 def doubted_by_number() -> None:

@@ -9,8 +9,8 @@ from tests.mutants.client._patches import always, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-REPAIR = "docs/protocol.md, a client alone; paper 3.4"
-NOBODY = "docs/protocol.md, what nobody can do"
+REPAIR = "docs/internals/protocol.md, a client alone; paper 3.4"
+NOBODY = "docs/internals/protocol.md, what nobody can do"
 
 PLANS = "tests/protocol/test_rules_planning.py"
 SIEGE = "tests/simulation/test_siege.py::test_a_siege"
@@ -60,7 +60,7 @@ def barriers_again_and_again() -> None:
     returns(repair_plan._Search._copy_view, None)
 
 
-@mutant("a view for each latest record", "docs/protocol.md, few views", f"{PLANS}::test_a_liar_on_top_is_left_out")
+@mutant("a view for each latest record", "docs/internals/protocol.md, few views", f"{PLANS}::test_a_liar_on_top_is_left_out")
 def one_view_only() -> None:
     """The least suspected servers are shown, whatever they show."""
     returns(Planner._masks_by_latest, ())
@@ -79,7 +79,7 @@ def views_are_tried_in_their_order() -> None:
 
 @mutant(
     "barriers go on the latest view",
-    "docs/protocol.md, few views",
+    "docs/internals/protocol.md, few views",
     f"{PLANS}::test_a_barrier_is_above_all_that_is_shown",
 )
 def barriers_below_what_is_shown() -> None:
@@ -90,32 +90,32 @@ def barriers_below_what_is_shown() -> None:
     )
 
 
-@mutant("a chain of candidates is cut where it is in the way", "docs/protocol.md", SIBLINGS)
+@mutant("a chain of candidates is cut where it is in the way", "docs/internals/protocol.md", SIBLINGS)
 def chains_are_read_as_a_whole() -> None:
     """A repair reads the objects of all candidates that overlap, more than a message may name."""
     returns(repair._fit_one_read, True)
 
 
-@mutant("a chain of candidates is cut where it is in the way", "docs/protocol.md", LONG)
+@mutant("a chain of candidates is cut where it is in the way", "docs/internals/protocol.md", LONG)
 def chains_are_followed() -> None:
     """The siblings of candidates that need not be repaired are asked for, and theirs."""
     siblings_are_repaired_for_themselves()
     with_arguments(repair_plan._needs_siblings, alone=False)
 
 
-@mutant("only candidates in the way are repaired", "docs/protocol.md", IN_THE_WAY)
+@mutant("only candidates in the way are repaired", "docs/internals/protocol.md", IN_THE_WAY)
 def siblings_are_repaired_for_themselves() -> None:
     """Each object that a repair has read is repaired, whether what is wanted needs it or not."""
     replace(repair_plan._in_the_way, lambda unready, wanted: unready)
 
 
-@mutant("what siblings prove counts in repairs", "docs/protocol.md", SIBLINGS)
+@mutant("what siblings prove counts in repairs", "docs/internals/protocol.md", SIBLINGS)
 def siblings_prove_nothing_to_repairs() -> None:
     """The greatest candidate is established, as a sibling shows that does not fit into the read: it is so for ever."""
     replace(Planner.proofs, lambda self, objects: self._evidence(objects, self._quorums.n), inside=Planner.repair)
 
 
-@mutant("heads that only liars may have come last in evidence", "docs/protocol.md", SIBLINGS)
+@mutant("heads that only liars may have come last in evidence", "docs/internals/protocol.md", SIBLINGS)
 def phantoms_crowd_siblings_out() -> None:
     """A liar's head names objects that nobody has heard of, and no room is left for those that prove something."""
     always("exceeds_malevolent", inside=Planner._related)

@@ -10,10 +10,10 @@ from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-CACHE = "docs/protocol.md, MACs say who, to whom, and of what"
+CACHE = "docs/internals/protocol.md, MACs say who, to whom, and of what"
 PARDON = "docs/decisions/0003"
-REPAIR = "docs/protocol.md, a client alone; paper 3.4"
-EVIDENCE = "docs/protocol.md, evidence"
+REPAIR = "docs/internals/protocol.md, a client alone; paper 3.4"
+EVIDENCE = "docs/internals/protocol.md, evidence"
 
 RULES = "tests/protocol/test_rules_client.py"
 TRUST = "tests/protocol/test_server_choice.py"
@@ -94,7 +94,7 @@ def suspicion_has_no_effect() -> None:
 
 @mutant(
     "a complaint has two explanations",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
 )
 def only_issuers_are_doubted() -> None:
@@ -104,7 +104,7 @@ def only_issuers_are_doubted() -> None:
 
 @mutant(
     "who refuses without a reason counts as refusing",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
 )
 def refusals_say_nothing() -> None:
@@ -149,7 +149,7 @@ def refusals_are_lies() -> None:
 
 @mutant(
     "doubts that do not help are dropped",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_a_correct_server_that_once_refused_is_not_left_out_for_ever",
 )
 def old_news_prolongs_doubts() -> None:
@@ -159,7 +159,7 @@ def old_news_prolongs_doubts() -> None:
 
 @mutant(
     "servers that accept are kept",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_of_two_in_a_dispute_the_one_that_accepts_is_kept",
 )
 def acceptances_weigh_nothing() -> None:
@@ -169,7 +169,7 @@ def acceptances_weigh_nothing() -> None:
 
 @mutant(
     "rivals explain refusals",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_refusals_and_failures_beside_a_rival_do_not_count",
 )
 def rivals_are_held_against_servers() -> None:
@@ -179,7 +179,7 @@ def rivals_are_held_against_servers() -> None:
 
 @mutant(
     "each explanation has its attempts",
-    "docs/protocol.md, complaints",
+    "docs/internals/protocol.md, complaints",
     f"{TRUST}::test_a_liar_that_reorders_the_explanations_is_left_out_all_the_same",
 )
 def explanations_go_by_their_place() -> None:

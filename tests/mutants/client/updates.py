@@ -7,9 +7,9 @@ from tests.mutants.client._patches import always, replace_on_quorums, with_argum
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-ACCEPTED = "docs/protocol.md, acceptances must show; paper Figure 3, c_increment"
-ANSWERED = "docs/protocol.md, failing without effect"
-CLIENT = "docs/protocol.md, a client alone"
+ACCEPTED = "docs/internals/protocol.md, acceptances must show; paper Figure 3, c_increment"
+ANSWERED = "docs/internals/protocol.md, failing without effect"
+CLIENT = "docs/internals/protocol.md, a client alone"
 
 RULES = "tests/protocol/test_rules_client.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
@@ -57,7 +57,7 @@ def accepted_and_answered_add_up() -> None:
 
 @mutant(
     "the same sequence at every re-issue",
-    "docs/protocol.md, exactly once",
+    "docs/internals/protocol.md, exactly once",
     f"{RULES}::test_a_reissue_has_the_same_sequence_and_home",
 )
 def reissues_get_a_new_sequence() -> None:
@@ -79,7 +79,7 @@ def one_refusal_is_enough() -> None:
 
 @mutant(
     "a TIME refusal is stamped anew, same sequence",
-    "docs/protocol.md, smaller rules (rights, credentials and times)",
+    "docs/internals/protocol.md, smaller rules (rights, credentials and times)",
     f"{RULES}::test_an_update_refused_by_the_clock_is_stamped_anew",
 )
 def clocks_are_not_read_again() -> None:
@@ -89,7 +89,7 @@ def clocks_are_not_read_again() -> None:
 
 @mutant(
     "who goes by histories of now need not pause",
-    "docs/protocol.md, pauses",
+    "docs/internals/protocol.md, pauses",
     "tests/protocol/test_paper.py::test_section_3_5_whoever_pauses_is_not_beaten_by_each_pause",
 )
 def a_pause_before_each_try() -> None:
@@ -99,7 +99,7 @@ def a_pause_before_each_try() -> None:
 
 @mutant(
     "who goes by histories of now need not pause",
-    "docs/protocol.md, pauses",
+    "docs/internals/protocol.md, pauses",
     "tests/protocol/test_paper.py::test_section_3_5_overloaded_servers_are_asked_after_pauses",
 )
 def overload_is_no_reason_to_pause() -> None:
@@ -107,19 +107,19 @@ def overload_is_no_reason_to_pause() -> None:
     replace(update._Retries._retries_at_once, lambda self: self._just_paused)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
 def whoever_is_ahead_need_not_be_shown() -> None:
     """A METHOD that one server cannot take is sent for ever: a liar agrees, or a server that is down once did."""
     returns(update._ahead, 0)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
 def whoever_is_ahead_need_not_be_repaired() -> None:
     """A repair finds nothing to do for the same reason."""
     wrap(repair._Progress.plan, lambda real, self, need, aim, ahead: real(self, need, aim, 0))
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
 def whoever_is_ahead_is_merely_preferred() -> None:
     """Other views, in which it is not shown, call for a METHOD."""
     with_arguments(Planner._masks_by_latest, needed=0)

@@ -7,9 +7,9 @@ from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-CLIENT = "docs/protocol.md, a client alone"
+CLIENT = "docs/internals/protocol.md, a client alone"
 
-WAITING = "docs/protocol.md, how long to wait"
+WAITING = "docs/internals/protocol.md, how long to wait"
 
 DELAYS = "tests/adversaries/test_chosen_delays.py::test_each_liar_costs_its_allowance_at_most"
 LATE = "tests/protocol/test_lateness.py"
@@ -24,7 +24,7 @@ def no_queues() -> None:
 
 @mutant(
     "buffers before an operation starts",
-    "docs/protocol.md, finite buffers",
+    "docs/internals/protocol.md, finite buffers",
     f"{RULES}::test_an_operation_waits_for_n_buffers",
 )
 def no_buffers() -> None:
@@ -34,7 +34,7 @@ def no_buffers() -> None:
 
 @mutant(
     "buffers come back",
-    "docs/protocol.md, finite buffers",
+    "docs/internals/protocol.md, finite buffers",
     f"{RULES}::test_an_operation_waits_for_n_buffers",
 )
 def buffers_are_lost() -> None:

@@ -10,7 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/protocol.md, groups"
+WHERE = "docs/internals/protocol.md, groups"
 TESTS = "tests/delegation/test_groups.py"
 
 

@@ -10,7 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import wrap
 
 SHAPES = "docs/decisions/0007"
-RETRY = "docs/protocol.md, RETRY on stale arguments"
+RETRY = "docs/internals/protocol.md, RETRY on stale arguments"
 
 
 @mutant(

@@ -11,7 +11,7 @@ from tests.mutants.model._predicates import is_anybody, is_repairable, replace_p
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-CLASSIFY = "docs/protocol.md, proof in place of deduction; paper Figure 3, 700-712"
+CLASSIFY = "docs/internals/protocol.md, proof in place of deduction; paper Figure 3, 700-712"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
 RULES = "tests/protocol/test_rules_classify.py"

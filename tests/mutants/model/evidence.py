@@ -6,7 +6,7 @@ from qunfs.protocol.model import (
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
-EVIDENCE = "docs/protocol.md, evidence"
+EVIDENCE = "docs/internals/protocol.md, evidence"
 
 FINDINGS = "tests/protocol/test_evidence.py"
 

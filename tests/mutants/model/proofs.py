@@ -7,7 +7,7 @@ from tests.mutants.model._predicates import is_anybody, is_repairable, replace_p
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
-PROOF = "docs/protocol.md, proof in place of deduction"
+PROOF = "docs/internals/protocol.md, proof in place of deduction"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
 RULES = "tests/protocol/test_rules_classify.py"
@@ -66,7 +66,7 @@ def evidence_ignored() -> None:
 
 @mutant(
     "bases prove versions and no records",
-    "docs/protocol.md, proof",
+    "docs/internals/protocol.md, proof",
     "tests/adversaries/test_bases.py::test_no_method_builds_on_a_renewal_that_is_a_base_and_that_no_quorum_accepted",
     f"{CLASSIFYING}::test_proof_by_base_needs_more_than_can_lie",
 )

@@ -9,9 +9,9 @@ from qunfs.protocol.model import (
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
-RECORDS = "docs/protocol.md, one record for all objects"
-CLASSIFY = "docs/protocol.md, proof in place of deduction; paper Figure 3, 700-712"
-QUERIES = "docs/protocol.md, the query rule"
+RECORDS = "docs/internals/protocol.md, one record for all objects"
+CLASSIFY = "docs/internals/protocol.md, proof in place of deduction; paper Figure 3, 700-712"
+QUERIES = "docs/internals/protocol.md, the query rule"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
 HISTORIES = "tests/protocol/test_history.py"

@@ -11,7 +11,7 @@ from tests.mutants.model._predicates import is_anybody, replace_predicate
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-SETUP = "docs/protocol.md, joint copies; paper Figure 3, s_setup"
+SETUP = "docs/internals/protocol.md, joint copies; paper Figure 3, s_setup"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
 RULES = "tests/protocol/test_rules_classify.py"

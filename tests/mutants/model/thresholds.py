@@ -6,7 +6,7 @@ from qunfs.protocol.model import (
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-SIZES = "docs/protocol.md, quorum systems; paper 3.3"
+SIZES = "docs/internals/protocol.md, quorum systems; paper 3.3"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
 RULES = "tests/protocol/test_rules_classify.py"

@@ -8,9 +8,9 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import latest_call
 
 SERVER = "paper Figure 3, 1000-1030"
-PROOF_RULE = "docs/protocol.md, proof in place of deduction"
-NOBODY = "docs/protocol.md, what nobody can do"
-SKIP = "docs/protocol.md, skip rule"
+PROOF_RULE = "docs/internals/protocol.md, proof in place of deduction"
+NOBODY = "docs/internals/protocol.md, what nobody can do"
+SKIP = "docs/internals/protocol.md, skip rule"
 
 SERVER_RULES = "tests/protocol/test_rules_server.py"
 RULES = "tests/protocol/test_rules_acceptance.py"
@@ -83,7 +83,7 @@ def accepted_on_the_first_object_only() -> None:
 
 @mutant(
     "what was accepted on an object last takes the place of what was before",
-    "docs/protocol.md, histories",
+    "docs/internals/protocol.md, histories",
     "tests/protocol/test_rules_server.py::test_copies_that_are_never_finished_fill_no_history",
 )
 def renewed_records_stay() -> None:
@@ -93,7 +93,7 @@ def renewed_records_stay() -> None:
 
 @mutant(
     "a COPY stands with its barrier",
-    "docs/protocol.md, histories",
+    "docs/internals/protocol.md, histories",
     f"{RULES}::test_what_was_promised_with_a_barrier_holds_when_a_later_record_goes",
     f"{RULES}::test_a_copy_stands_with_its_barrier",
 )

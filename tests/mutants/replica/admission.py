@@ -7,10 +7,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-ADMISSION = "docs/protocol.md, smaller rules (rights, credentials and times)"
-LISTS = "docs/protocol.md, lists of objects"
-CHORES = "docs/protocol.md, chores"
-FLOODS = "docs/protocol.md, smaller rules"
+ADMISSION = "docs/internals/protocol.md, smaller rules (rights, credentials and times)"
+LISTS = "docs/internals/protocol.md, lists of objects"
+CHORES = "docs/internals/protocol.md, chores"
+FLOODS = "docs/internals/protocol.md, smaller rules"
 
 RULES = "tests/protocol/test_rules_server.py"
 ROLL = "tests/protocol/test_object_list.py"
@@ -39,7 +39,7 @@ def client_time_unchecked() -> None:
 
 @mutant(
     "a commit comes within half the grace",
-    "docs/contents-upkeep.md, why nothing in use is deleted",
+    "docs/guides/contents.md, why nothing in use is deleted",
     "tests/upkeep/test_revival.py::test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace",
 )
 def overdue_commits_are_taken() -> None:
@@ -65,7 +65,7 @@ def lists_unlimited() -> None:
     returns(admission.RepairRate.allows, True, inside=Replica._roll)
 
 
-@mutant("an update names its home and sequence", "docs/protocol.md, exactly once", f"{RULES}::test_admission")
+@mutant("an update names its home and sequence", "docs/internals/protocol.md, exactly once", f"{RULES}::test_admission")
 def updates_without_a_home() -> None:
     """An update that no object remembers is run."""
     returns(admission.can_be_remembered, True)

@@ -8,8 +8,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-ADOPTION = "docs/protocol.md, vouched adoption; paper 3.5, inline repair"
-SYNC = "docs/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
+ADOPTION = "docs/internals/protocol.md, vouched adoption; paper 3.5, inline repair"
+SYNC = "docs/internals/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
 
 RULES = "tests/protocol/test_rules_adoption.py"
 SYNCING = "tests/protocol/test_object_sync.py"
@@ -24,7 +24,7 @@ def adoption_anywhere() -> None:
 
 @mutant(
     "adoption follows directly on what is there",
-    "docs/protocol.md, vouched adoption",
+    "docs/internals/protocol.md, vouched adoption",
     "tests/protocol/test_rules_adoption.py::test_who_lacks_what_a_record_follows_does_not_adopt_it",
 )
 def adoption_of_whatever_is_current() -> None:

@@ -17,7 +17,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-DEAD = "docs/protocol.md, dead objects"
+DEAD = "docs/internals/protocol.md, dead objects"
 RULES = "tests/protocol/test_rules_burial.py"
 EDGES = "tests/adversaries/test_burial_edges.py"
 

@@ -8,7 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-REQUEST = "docs/protocol.md, views of exactly a quorum; paper Figure 3, 1000-1008"
+REQUEST = "docs/internals/protocol.md, views of exactly a quorum; paper Figure 3, 1000-1008"
 
 RULES = "tests/protocol/test_rules_server.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
@@ -51,7 +51,7 @@ def late_histories_need_no_macs() -> None:
 
 @mutant(
     "the bound on time is absolute",
-    "docs/protocol.md, the bound on time",
+    "docs/internals/protocol.md, the bound on time",
     f"{SCENARIOS}::test_one_liar_cannot_wedge_an_object_with_high_times",
 )
 def time_bound_relative_to_own_history() -> None:

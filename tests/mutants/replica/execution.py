@@ -9,8 +9,8 @@ from tests.mutants.patching import returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 SERVER = "paper Figure 3, 1000-1030"
-ONCE = "docs/protocol.md, exactly once"
-FAILS = "docs/protocol.md, failing without effect"
+ONCE = "docs/internals/protocol.md, exactly once"
+FAILS = "docs/internals/protocol.md, failing without effect"
 
 RULES = "tests/protocol/test_rules_server.py"
 EXECUTION = "tests/protocol/test_execution.py"
@@ -137,7 +137,7 @@ def failures_are_accepted() -> None:
 
 @mutant(
     "types are fixed by the first update",
-    "docs/protocol.md, smaller rules (arguments and types)",
+    "docs/internals/protocol.md, smaller rules (arguments and types)",
     f"{EXECUTION}::test_types_are_fixed_by_the_first_update",
 )
 def types_unchecked() -> None:

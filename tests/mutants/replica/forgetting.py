@@ -10,8 +10,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-ONCE = "docs/protocol.md, exactly once"
-LIMIT = "docs/protocol.md, the limit on litter"
+ONCE = "docs/internals/protocol.md, exactly once"
+LIMIT = "docs/internals/protocol.md, the limit on litter"
 OLD = "tests/delegation/test_forgetting.py"
 LITTER = "tests/delegation/test_litter_limit.py"
 ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"

@@ -13,7 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-LIVES = "docs/protocol.md, lives"
+LIVES = "docs/internals/protocol.md, lives"
 
 RULES = "tests/protocol/test_rules_lives.py"
 STARTS = "tests/adversaries/test_starts.py"

@@ -10,8 +10,8 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-SYNC = "docs/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
-EVIDENCE = "docs/protocol.md, evidence"
+SYNC = "docs/internals/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
+EVIDENCE = "docs/internals/protocol.md, evidence"
 SIZES = "docs/decisions/0002, object sync"
 
 SYNCING = "tests/protocol/test_object_sync.py"

@@ -8,11 +8,11 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-SKIP = "docs/protocol.md, skip rule"
-KEPT = "docs/protocol.md, kept versions"
-RESTING = "docs/protocol.md, objects at rest"
-DAMAGE = "docs/protocol.md, damaged objects"
-FORMATS = "docs/upgrade.md"
+SKIP = "docs/internals/protocol.md, skip rule"
+KEPT = "docs/internals/protocol.md, kept versions"
+RESTING = "docs/internals/protocol.md, objects at rest"
+DAMAGE = "docs/internals/protocol.md, damaged objects"
+FORMATS = "docs/guides/upgrade.md"
 
 RULES = "tests/protocol/test_rules_acceptance.py"
 VERSIONS = "tests/store/test_versions.py"

@@ -10,8 +10,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-TURNS = "docs/protocol.md, turns"
-FLOODS = "docs/protocol.md, smaller rules"
+TURNS = "docs/internals/protocol.md, turns"
+FLOODS = "docs/internals/protocol.md, smaller rules"
 
 CLOCK = "tests/protocol/test_common_clock.py"
 TAKING = "tests/protocol/test_turns.py"
