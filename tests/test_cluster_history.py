@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.cli import members
+from qunfs.admin import members
+from qunfs.admin.older import older
 from qunfs.cli.main import run
-from qunfs.cli.older import older
 from qunfs.cluster import Cluster, bundling, changing, create, load, taken
 from qunfs.cluster.file import text_of
 from qunfs.cluster.history import link_of

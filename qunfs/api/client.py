@@ -10,8 +10,8 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from qunfs.admin.asking import credentials_of
 from qunfs.api.clusters import as_cluster
-from qunfs.cli.asking import credentials_of
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Literal
 
+from qunfs.admin import starting, units, upkeep_beside
 from qunfs.block_server.supervisor import require_running
-from qunfs.cli import starting, units, upkeep_beside
 from qunfs.cluster import Cluster, load, taken
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType

@@ -13,7 +13,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench import postmark_trace
 from qunfs.bench.counter_client import increment_of
 from qunfs.bench.direct_postmark import Mailbox

@@ -13,8 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from qunfs import processes
-from qunfs.bench import attacks, malevolent, relentless
+from qunfs.adversary import attacks, malevolent, relentless
 from qunfs.bench.attack_table import WORKS
 from qunfs.bench.attacked_client import Task, Work
 from qunfs.bench.counter import Tell, configuration
@@ -28,7 +27,8 @@ from qunfs.bench.replicas import observed
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import text_of
-from qunfs.processes import tail_of
+from qunfs.host import processes
+from qunfs.host.processes import tail_of
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.attacked_client"
@@ -210,7 +210,7 @@ class Battles:
         arguments = ["--kind", attack.kind]
         if attack.kind in relentless.KINDS:
             arguments += ["--once", str(begun)]
-        self._restart(range(count), arguments, "qunfs.bench.malevolent")
+        self._restart(range(count), arguments, "qunfs.adversary.malevolent")
         self._lying = True
 
     def _restart(self, servers: range, arguments: Sequence[str], module: str) -> None:

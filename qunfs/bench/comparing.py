@@ -14,7 +14,7 @@ from qunfs.bench.measuring.document import Figures
 from qunfs.bench.measuring.runs import ATTEMPTS, Servers, Timing
 from qunfs.bench.replicas import observed
 from qunfs.bench.system import System, mount, temporary_replicas
-from qunfs.fuse_checks import require_fuse
+from qunfs.host.fuse_checks import require_fuse
 
 CONTENTION_FAULTS: Final = 1
 """Where the paper has its Table 2."""

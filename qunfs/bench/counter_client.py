@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import trio
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.bench.metered_service import sound
 from qunfs.driver.client import open_client

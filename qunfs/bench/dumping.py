@@ -14,11 +14,12 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from qunfs import native, processes
+from qunfs import native
 from qunfs.bench.large_directory import temporary_cluster
 from qunfs.bench.measuring.processor import cpu_s, foreign, moment
 from qunfs.cluster import Cluster
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
+from qunfs.host import processes
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes

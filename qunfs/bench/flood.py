@@ -13,11 +13,12 @@ from typing import Final
 
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.bench.system import interruptible, temporary_replicas
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
+from qunfs.host import processes
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer

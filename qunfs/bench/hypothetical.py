@@ -97,7 +97,8 @@ def assume(kind: str) -> None:
 def _replica(given: argparse.Namespace) -> int:
     import logging
 
-    from qunfs import cluster, processes
+    from qunfs import cluster
+    from qunfs.host import processes
 
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     assume(given.assume)

@@ -21,10 +21,11 @@ from typing import Final
 
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.system import interruptible, tear_down
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
+from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY

@@ -15,7 +15,7 @@ from random import Random
 from typing import Final
 
 from qunfs import cluster
-from qunfs.bench.attacks import KINDS, Attack
+from qunfs.adversary.attacks import KINDS, Attack
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection, send_each

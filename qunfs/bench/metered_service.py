@@ -14,9 +14,9 @@ from qunfs.bench.measuring.runs import Look, Window, look
 from qunfs.bench.replicas import ask_all
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
+from qunfs.host.processes import replica_pid
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.processes import replica_pid
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 

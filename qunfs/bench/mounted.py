@@ -9,7 +9,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import mounts
 from qunfs.bench import passthrough, postmark, postmark_trace
 from qunfs.bench.counter import configuration
 from qunfs.bench.measuring.document import Figures, per, record
@@ -17,7 +16,8 @@ from qunfs.bench.measuring.processor import cpu_s, rss_bytes
 from qunfs.bench.measuring.runs import Look, Servers, Window, look, undisturbed
 from qunfs.bench.postmark import Phase, Progress, Result
 from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount
-from qunfs.processes import arguments_of, wait_gone
+from qunfs.host import mounts
+from qunfs.host.processes import arguments_of, wait_gone
 from qunfs.protocol.model.errors import LocalError
 
 UNMOUNT_SECONDS_MAX: Final = 20.0

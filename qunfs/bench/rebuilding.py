@@ -17,12 +17,13 @@ from typing import Any, Final
 
 import trio
 
-from qunfs import native, processes
+from qunfs import native
 from qunfs.bench import dumping
 from qunfs.bench.large_directory import temporary_cluster
 from qunfs.bench.measuring.processor import cpu_s, foreign, moment
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
+from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfs_fh3, sattr3
 from qunfs.objects import REGISTRY

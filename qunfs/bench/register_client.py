@@ -6,7 +6,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.registers.variants import Variant, all_variants

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import trio
 
-from qunfs import processes
 from qunfs.bench.measuring.closed_loop import expected_error
 from qunfs.bench.system import System
 from qunfs.driver.client import QuClient, open_client
+from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Answer, Call

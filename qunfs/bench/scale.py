@@ -10,7 +10,6 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from qunfs import processes
 from qunfs.bench import counter
 from qunfs.bench.counter import Load, configuration
 from qunfs.bench.directory_growth import OLD
@@ -19,6 +18,7 @@ from qunfs.bench.measuring.document import Figures, record
 from qunfs.bench.measuring.runs import Servers, Timing
 from qunfs.bench.service import MODULE, medians_of_parts, runs_of, task_of
 from qunfs.bench.system import System
+from qunfs.host import processes
 from qunfs.objects.codes import ftype3
 from qunfs.objects.state import (
     DIRECTORY_ROW,

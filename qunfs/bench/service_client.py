@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.bench.measuring.document import Figures
 from qunfs.bench.metered_service import Bench, Task, sound

@@ -9,7 +9,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from qunfs import processes
 from qunfs.bench.counter import configuration
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.bench.measuring.clients import client_processes, single_run
@@ -18,6 +17,7 @@ from qunfs.bench.measuring.runs import Timing
 from qunfs.bench.service import medians_of_parts
 from qunfs.bench.sync_client import CUT_OFF, Task
 from qunfs.bench.system import System
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.sync_client"

@@ -19,10 +19,11 @@ from pathlib import Path
 from types import FrameType
 from typing import Final, NoReturn
 
-from qunfs import cluster, mounts, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import DEFAULT_TIMES, Times
-from qunfs.fuse_checks import require_fuse
+from qunfs.host import mounts, processes
+from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)

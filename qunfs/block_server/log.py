@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 
 from blake3 import blake3
 
+from qunfs.base.paths import sync_directory
 from qunfs.block_server.uncached import Uncached
 from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
-from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
 PAGE_BYTES: Final = 4096

@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 
-from qunfs import figures
+from qunfs.base.system_errors import explained, process_remedy
 from qunfs.block_server import index, priority
 from qunfs.block_server.answering import Answerer
 from qunfs.block_server.service import BlockService
@@ -16,9 +16,9 @@ from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
 from qunfs.blocks import buffers
 from qunfs.cluster import Cluster
+from qunfs.host import figures
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.system_errors import explained, process_remedy
 
 MakeAnswerer = Callable[[BlockStore, QuorumSystem], Answerer]
 

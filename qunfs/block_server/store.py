@@ -15,12 +15,12 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.block_server.index import Entry, Index
 from qunfs.block_server.log import SEGMENT_BYTES, Log, Record, footprint
 from qunfs.blocks.messages import Listed, Status, Usage
 from qunfs.blocks.names import name_of
 from qunfs.cluster import keys
-from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
 log = logging.getLogger("qunfs.blocks")

@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs import processes
+from qunfs.base.paths import read_small
 from qunfs.cluster import Cluster
-from qunfs.paths import read_small
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
 
-_MODULE: Final = "qunfs.cli.serve_blocks"
+_MODULE: Final = "qunfs.daemons.serve_blocks"
 _PAUSE_FIRST_S: Final = 0.5
 _PAUSE_MAX_S: Final = 15.0
 _PR_SET_PDEATHSIG: Final = 1

@@ -10,7 +10,7 @@ import os
 from collections import OrderedDict
 from typing import Final
 
-from qunfs.recent import remember
+from qunfs.base.recent import remember
 
 _REMEMBERED: Final = 4096
 """Places: a gigabyte of full blocks."""

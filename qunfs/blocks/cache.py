@@ -7,8 +7,8 @@ from collections import OrderedDict
 from pathlib import Path
 from typing import IO, Final
 
+from qunfs.base.recent import remember
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.recent import remember
 
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024

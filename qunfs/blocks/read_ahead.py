@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
+from qunfs.base.recent import remember
 from qunfs.blocks.draft import Draft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.recent import remember
 
 AHEAD_MAX: Final = 32
 """Blocks, which streams share: 8 MiB keep a gigabit link busy up to a round trip of 60 ms."""

@@ -7,12 +7,12 @@ from typing import Final, Protocol
 
 import trio
 
+from qunfs.base.recent import remember
 from qunfs.blocks import pieces
 from qunfs.blocks.cache import BlockCache
 from qunfs.blocks.names import HOLE, name_of
 from qunfs.blocks.sealing import Seal
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.recent import remember
 
 _PATIENCE_S: Final = 1.0
 """With a fetch of another task's.  Then a task asks for itself, because only such a wait can be given up."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, require_newest, take_over, tell_others
+from qunfs.admin.members import RECONNECT_SECONDS, await_clients, directory_and, require_newest, take_over, tell_others
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -147,8 +147,8 @@ def remove(first: First, second: Second = None) -> None:
 
     Exit codes: 0 removed, 1 not removed, or a replica did not take the file over (one line says why), 2 wrong usage.
     """
-    from qunfs import mounts
     from qunfs.cluster import changing
+    from qunfs.host import mounts
 
     directory, name = directory_and(first, second)
     require_newest(directory)

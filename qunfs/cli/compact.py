@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status, counted
 from qunfs.cli.replica_rows import ROOM, Row, replica_rows, room_cells
 from qunfs.cli.screen import columns, named, tell
-from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -64,7 +64,7 @@ def compact(
 
 async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """The outcome, as --json has it."""
-    from qunfs.cli.chores import Chores
+    from qunfs.admin.chores import Chores
     from qunfs.fsck.ending import end_removed
     from qunfs.fsck.tidying import tidy
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.admin.superuser import superuser_of
 from qunfs.cli.enable_contents import enable
 from qunfs.cli.litter import litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.superuser import superuser_of
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
@@ -127,7 +127,9 @@ def scrub(
     loaded, name = _replicated(directory, client, changes=not dry_run)
     old = None if source is None else cluster.load(source)
     if old is not None and old.key_fingerprint != loaded.key_fingerprint:
-        raise LocalError(f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)")
+        raise LocalError(
+            f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)"
+        )
     done = run_scrub(loaded, name, wait, quick=quick, dry_run=dry_run, source=old)
     if as_json:
         lost = [path for _, path in done.lost]

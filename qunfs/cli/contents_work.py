@@ -8,15 +8,15 @@ from typing import Final, TypeVar
 import trio
 import typer
 
+from qunfs.admin.superuser import PROGRESS_LINES_EVERY_S, not_done, rarely, run_as
+from qunfs.admin.suspects import as_suspect, of_blocks
+from qunfs.base.exception_groups import main_error
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.sealing import Seal
 from qunfs.cli.output import Status, say, ways_out
-from qunfs.cli.superuser import PROGRESS_LINES_EVERY_S, not_done, rarely, run_as
-from qunfs.cli.suspects import as_suspect, of_blocks
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import open_registers
-from qunfs.exception_groups import main_error
 from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError, QunfsError

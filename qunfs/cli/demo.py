@@ -90,7 +90,7 @@ def _run(system: "System", view: "View", expected: "Counts", files: int, transac
 
 
 def _report(system: "System", story: "Story", result: "Result") -> "object":
-    from qunfs.cli.asking import ask
+    from qunfs.admin.asking import ask
     from qunfs.cli.demo_view import tables
     from qunfs.cli.status import replica_rows
 

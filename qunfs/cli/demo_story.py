@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs import processes
 from qunfs.bench.postmark import Phase, Progress
 from qunfs.bench.system import System
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 CRASH_TENTH: Final = 6
@@ -16,7 +16,7 @@ CRASH_TENTH: Final = 6
 RETURN_TENTH: Final = 7
 LIE_TENTH: Final = 8
 
-LIAR_MODULE: Final = "qunfs.bench.malevolent"
+LIAR_MODULE: Final = "qunfs.adversary.malevolent"
 LIE: Final = "wrong-answers"
 
 

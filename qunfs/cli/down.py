@@ -21,8 +21,9 @@ def down(directory: ClusterDirectory) -> None:
 
     Exit codes: 0 none runs any more, 1 one could not be stopped, 2 wrong usage.
     """
-    from qunfs import cluster, mounts
-    from qunfs.cli import units, upkeep_beside
+    from qunfs import cluster
+    from qunfs.admin import units, upkeep_beside
+    from qunfs.host import mounts
 
     loaded = cluster.load(directory)
     upkeep_beside.stop(loaded)

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
+from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
+from qunfs.base.paths import sync_directory
 from qunfs.cli.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, counted, say
-from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
-from qunfs.paths import sync_directory
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
@@ -31,7 +31,9 @@ def dump(
     still: Annotated[
         float,
         typer.Option(
-            min=0.0, metavar="SECONDS", help="How long to wait for a moment in which nothing changes; see docs/guides/backup.md."
+            min=0.0,
+            metavar="SECONDS",
+            help="How long to wait for a moment in which nothing changes; see docs/guides/backup.md.",
         ),
     ] = 30.0,
     client: ClientName = None,
@@ -61,7 +63,7 @@ def dump(
 
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
                 from qunfs.dump.taking import Dump
-                from qunfs.fsck.census import may_have_own_objects
+                from qunfs.scan.census import may_have_own_objects
 
                 if await may_have_own_objects(core, loaded.quorums):
                     say("warning: a dump leaves out the objects of your own types")

@@ -30,11 +30,11 @@ def enable(
 
     Exit codes: 0 on, 1 not on, or a server did not follow (one line says why), 2 wrong usage.
     """
-    from qunfs import mounts
+    from qunfs.admin.members import require_newest, take_over, tell_others
+    from qunfs.admin.starting import start_upkeep
     from qunfs.block_server.supervisor import require_running
-    from qunfs.cli.members import require_newest, take_over, tell_others
-    from qunfs.cli.starting import start_upkeep
     from qunfs.cluster import changing
+    from qunfs.host import mounts
 
     require_newest(directory)
     loaded = changing.enable_contents(directory, key)

@@ -1,15 +1,15 @@
-"""The formats that this program speaks and stores, by the marks that its code writes; docs/guides/upgrade.md has them all."""
+"""The formats that this program speaks and stores, by the marks that its code writes; upgrade.md has them all."""
 
 from qunfs.block_server import store as blocks
 from qunfs.blocks import tree
 from qunfs.cluster import file as cluster_file
 from qunfs.dump import lines as dump
-from qunfs.fuse_client import journal as mount_journal
 from qunfs.net import handshake
 from qunfs.nfsd.locks import monitor_list
 from qunfs.protocol.store import migration, versions
 from qunfs.registers import table as registers
 from qunfs.server import journal as replica_log
+from qunfs.vfs import journal as mount_journal
 
 
 def formats() -> dict[str, str]:

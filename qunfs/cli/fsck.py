@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
 from qunfs.cli.litter import litter_lines, litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
 from qunfs.cli.streams import flush_output
-from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -61,7 +61,7 @@ def fsck(
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
     from qunfs import cluster
-    from qunfs.paths import absolute
+    from qunfs.base.paths import absolute
 
     progress = Status()
     try:
@@ -91,7 +91,7 @@ def _run(
 ) -> "Report | None":
     """The report; None when somebody has interrupted it.  Raises QunfsError, in groups too."""
     from qunfs.fsck.check import Check
-    from qunfs.fuse_client.belonging import open_folder
+    from qunfs.vfs.belonging import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
         opening = partial(open_folder, loaded)

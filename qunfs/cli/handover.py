@@ -28,9 +28,9 @@ def handover(
     Exit codes: 0 handed over, 1 not handed over (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.fuse_client import belonging
-    from qunfs.fuse_client.contents import ContentStore, FolderInUse
-    from qunfs.processes import followed
+    from qunfs.host.processes import followed
+    from qunfs.vfs import belonging
+    from qunfs.vfs.contents import ContentStore, FolderInUse
 
     loaded, is_link, folder = cluster.load(directory), folder.is_symlink(), followed(folder)
     if is_link:  # what cp -a makes of a folder that is kept on another disk
@@ -49,9 +49,9 @@ def handover(
 
 def _require_no_ties(folder: Path) -> None:
     """Raises LocalError for whatever would still reach from the folder to its former cluster."""
-    from qunfs.fuse_client import belonging, journal
     from qunfs.nfsd.locks import monitor_list
     from qunfs.nfsd.locks.table import Quota
+    from qunfs.vfs import belonging, journal
 
     if belonging.shares_files(folder):
         raise LocalError(f"{folder} may share its files with another folder, by links: hand over a copy (cp -aL)")

@@ -58,8 +58,8 @@ def init(
     Exit codes: 0 made, 1 not made (DIR is in use, or the numbers make no cluster), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.cli.listening import loopback_warnings, named_like_this_machine
     from qunfs.cluster.times import DEFAULT_TIMES, parse_times
+    from qunfs.daemons.listening import loopback_warnings, named_like_this_machine
 
     made = cluster.create(
         directory,

@@ -36,10 +36,10 @@ def inspect(
     Exit codes: 0 shown, 1 not found or no replica answers (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.cli.asking import with_client
+    from qunfs.admin.asking import with_client
+    from qunfs.admin.which_mount import cluster_of, mount_of
     from qunfs.cli.inspect_asking import look_at
     from qunfs.cli.inspect_view import describe, lines
-    from qunfs.cli.which_mount import cluster_of, mount_of
 
     target: int | bytes
     if what is None:

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import trio
 
-from qunfs.cli.asking import ANSWER_SECONDS_MAX, credentials_of
-from qunfs.cli.causes import cause_of
+from qunfs.admin.asking import ANSWER_SECONDS_MAX, credentials_of
+from qunfs.admin.causes import cause_of
 from qunfs.cli.output import ways_out
 from qunfs.cli.screen import plain
 from qunfs.cluster import Client

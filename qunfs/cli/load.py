@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, counted, say
-from qunfs.cli.superuser import not_done, rarely, run_as, superuser_of
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
@@ -27,7 +27,7 @@ def load(
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
     off can be run again.  File contents are not in a dump: give the cluster the old contents folder, or for a trial
-    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see docs/guides/backup.md.
+    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see backup.md.
 
     \b
     Example:

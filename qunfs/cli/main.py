@@ -8,13 +8,13 @@ import sys
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
+from qunfs.base.exception_groups import leaves
+from qunfs.base.garbage_collection import skip_at_exit
+from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import in_words
 from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
-from qunfs.cli.task_dump import dump_on_signal
-from qunfs.exception_groups import leaves
-from qunfs.garbage_collection import skip_at_exit
-from qunfs.system_errors import is_expected
+from qunfs.host.task_dump import dump_on_signal
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -33,17 +33,17 @@ def run(words: Sequence[str]) -> None:
     """
     _refuse_endless_numbers(words)
     if words[:1] == ["serve"]:
-        from qunfs.cli import serve_process
+        from qunfs.daemons import serve_process
 
         replica = serve_process.read_back(words[1:])
         if replica is not None:
             sys.exit(serve_process.be_replica(replica))
     if words[:1] == ["mount"]:
-        from qunfs.cli import mount_request
+        from qunfs.daemons import mount_request
 
         mount = mount_request.read_back(words)
         if mount is not None:
-            from qunfs.cli import mount_process
+            from qunfs.daemons import mount_process
 
             mount_process.serve(*mount)
             sys.exit()

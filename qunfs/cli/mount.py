@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.cli.mount_reports import ANY_PATH, await_word
+from qunfs.base.paths import open_log
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import say
-from qunfs.paths import open_log
+from qunfs.daemons.mount_reports import ANY_PATH, await_word
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.cli.mount_request import MountRequest
+    from qunfs.daemons.mount_request import MountRequest
 
 WAIT_SECONDS: Final = 30.0
 
@@ -62,7 +62,7 @@ def mount(
 
     Exit codes: 0 mounted (with -f: unmounted), 1 not mounted (one line says why), 2 wrong usage.
     """
-    from qunfs.cli.mount_request import parse_options, prepare, typed_options
+    from qunfs.daemons.mount_request import parse_options, prepare, typed_options
 
     try:
         typed_options(parse_options(options or []))
@@ -72,7 +72,7 @@ def mount(
     if request.hides_files():
         say(f"qunfs: warning: {request.mountpoint} is not empty; the mount hides its files (meant so: -o nonempty)")
     if foreground:
-        from qunfs.cli.mount_process import serve
+        from qunfs.daemons.mount_process import serve
 
         serve(request, report_to)
     else:
@@ -110,7 +110,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
         return
     child.wait()
     if not reason:
-        from qunfs.processes import tail_of
+        from qunfs.host.processes import tail_of
 
         reason = tail_of(request.log, logged).removeprefix("qunfs: ")
     raise LocalError(f"{request.mountpoint}: not mounted: {reason} (log: {request.log})")

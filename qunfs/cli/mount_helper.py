@@ -9,12 +9,12 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs import mounts, processes
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
-from qunfs.cli.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
-from qunfs.cli.mount_request import MountRequest, prepare
 from qunfs.cli.output import say
+from qunfs.daemons.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
+from qunfs.daemons.mount_request import MountRequest, prepare
+from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 
 NAME: Final = "mount.qunfs"

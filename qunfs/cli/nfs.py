@@ -66,10 +66,10 @@ def nfs(
     Exit codes: 0 stopped by a signal, 1 could not serve (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.cli.nfs_process import NfsRequest, serve
+    from qunfs.base.paths import absolute
+    from qunfs.daemons.nfs_process import NfsRequest, serve
     from qunfs.nfsd.exports import DEFAULT, Exports, default_exports, parse_line, read_file
     from qunfs.nfsd.server import parse_listen
-    from qunfs.paths import absolute
     from qunfs.protocol.model.operation import Credentials
 
     try:

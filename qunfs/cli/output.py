@@ -5,14 +5,14 @@ import shlex
 import sys
 from typing import TYPE_CHECKING, Final
 
-from qunfs.system_errors import explained
+from qunfs.base.system_errors import explained
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from rich.console import Console
 
-    from qunfs.cli.throttle import Throttle
+    from qunfs.host.throttle import Throttle
 
 PLAIN_WIDTH: Final = 132
 """Columns of tables that go to a file or a pipe, which would otherwise be cut to 80."""
@@ -63,8 +63,8 @@ def log_to_standard_error() -> "Throttle":
     """Where the log of a process goes: "up" and "mount" let that be a file.  What keeps it short is returned."""
     import logging
 
-    from qunfs.cli import log_file
-    from qunfs.cli.throttle import Throttle
+    from qunfs.host import log_file
+    from qunfs.host.throttle import Throttle
 
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     throttle = Throttle()

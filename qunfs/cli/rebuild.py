@@ -5,11 +5,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.admin.superuser import rarely, run_as, superuser_of
+from qunfs.base.exception_groups import main_error
 from qunfs.cli.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
-from qunfs.cli.superuser import rarely, run_as, superuser_of
-from qunfs.exception_groups import main_error
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -56,9 +56,10 @@ def rebuild(
 
     Exit codes: 0 it knows everything, 1 it does not (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import cluster, processes
-    from qunfs.cli.learners import require_redundancy
-    from qunfs.cli.starting import start
+    from qunfs import cluster
+    from qunfs.admin.learners import require_redundancy
+    from qunfs.admin.starting import start
+    from qunfs.host import processes
 
     loaded = cluster.load(directory)
     loaded.server_directory(server)  # refuses a number that the cluster does not have
@@ -105,10 +106,10 @@ def rebuild(
 
 def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
     """Servers do not learn blocks from each other: only a client can tell which are in use.  Raises LocalError."""
-    from qunfs import processes
     from qunfs.block_server.supervisor import require_running
     from qunfs.cli.contents_reports import tell_scrubbed
     from qunfs.cli.contents_work import run_scrub
+    from qunfs.host import processes
 
     if loaded.client(client).quota_bytes is not None:
         raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
@@ -122,8 +123,8 @@ def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> No
 
 def _require_that_others_are_well(loaded: "Cluster", server: int, client: str | None, has_keys: bool) -> None:
     """Raises LocalError when the cluster would not stand it that a server begins anew, or nobody here can tell."""
-    from qunfs.cli.asking import ask
-    from qunfs.cli.learners import is_whole, require_spare
+    from qunfs.admin.asking import ask
+    from qunfs.admin.learners import is_whole, require_spare
 
     if not has_keys:
         raise LocalError(
@@ -137,7 +138,7 @@ def _require_that_others_are_well(loaded: "Cluster", server: int, client: str | 
 
 def _forget(loaded: "Cluster", server: int) -> None:
     """Stop a server and set its data aside."""
-    from qunfs.cli import units
+    from qunfs.admin import units
     from qunfs.server.store import set_aside
 
     units.stop(loaded, [server])
@@ -154,9 +155,9 @@ async def _follow(
     """Wait until a server is whole, and settle what it cannot; how many objects it has learnt, and who had littered."""
     import trio
 
-    from qunfs.cli.learners import figure, progress
-    from qunfs.fsck.lagging import refresh
-    from qunfs.fsck.litter import Litter
+    from qunfs.admin.learners import figure, progress
+    from qunfs.scan.lagging import refresh
+    from qunfs.scan.litter import Litter
 
     learnt, heard = 0, trio.current_time()
     litter, others = Litter(core, quorums), [other for other in range(quorums.n) if other != server]

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.cli.causes import CLOCK, cause_of
-from qunfs.cli.links import unreached_untrusted
+from qunfs.admin.causes import CLOCK, cause_of
+from qunfs.admin.links import unreached_untrusted
 from qunfs.cli.output import counted
 
 if TYPE_CHECKING:
@@ -25,8 +25,8 @@ def replica_rows(
     loaded: "Cluster", answers: Sequence[dict[str, Any] | None], why: Mapping[int, str] = MappingProxyType({})
 ) -> list[dict[str, Any]]:
     """One row per replica: its place, process and state, and whatever it says about itself, or ``why`` it does not."""
-    from qunfs.cli.clocks import refusing
-    from qunfs.processes import replica_pid
+    from qunfs.admin.clocks import refusing
+    from qunfs.host.processes import replica_pid
 
     rows = []
     for server, answer in zip(loaded.servers, answers, strict=True):
@@ -63,7 +63,7 @@ def _sound(answer: Mapping[str, Any]) -> dict[str, Any]:
 
 def faults_left(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> int:
     """How many more replicas may fail until operations wait."""
-    from qunfs.cli import learners
+    from qunfs.admin import learners
     from qunfs.protocol.model.quorum import mask_of
 
     whole = [row["server"] for row in rows if row["state"] == "running" and learners.is_whole(row)]
@@ -72,8 +72,8 @@ def faults_left(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> int:
 
 def what_is_missing(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> str | None:
     """What operations wait for, judged by who answers, whose clock is right and who is whole; None if a quorum is."""
-    from qunfs.cli.clocks import refusing
-    from qunfs.cli.learners import is_whole
+    from qunfs.admin.clocks import refusing
+    from qunfs.admin.learners import is_whole
     from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of
 
     wrong = refusing(rows)

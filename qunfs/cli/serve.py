@@ -31,8 +31,8 @@ def serve(
 
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage.
     """
-    from qunfs.cli.listening import listen_on
-    from qunfs.cli.serve_process import ServeRequest, be_replica
+    from qunfs.daemons.listening import listen_on
+    from qunfs.daemons.serve_process import ServeRequest, be_replica
 
     listen_on(listen)
     sys.exit(be_replica(ServeRequest(directory, server, durability.value, accept_loss, metrics)))

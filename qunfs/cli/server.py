@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.cli.members import await_clients, directory_and, require_newest, require_others, take_over, tell_others
+from qunfs.admin.members import await_clients, directory_and, require_newest, require_others, take_over, tell_others
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
@@ -85,7 +85,7 @@ def replace(
     Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.cli import units
+    from qunfs.admin import units
     from qunfs.cli.init import parse_address
     from qunfs.cluster import changing
 
@@ -127,8 +127,8 @@ def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None
 
 def _require_that_it_can_learn(loaded: "Cluster", server: int, force: bool) -> None:
     """Raises LocalError when too few others may have data, also while they are stopped."""
-    from qunfs.cli.asking import ask
-    from qunfs.cli.learners import has_data, is_whole, require_redundancy, servers
+    from qunfs.admin.asking import ask
+    from qunfs.admin.learners import has_data, is_whole, require_redundancy, servers
     from qunfs.cluster.model import is_loopback
     from qunfs.protocol.model.quorum import mask_of
 

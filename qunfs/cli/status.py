@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.cli import links
-from qunfs.cli.causes import explanations
+from qunfs.admin import links
+from qunfs.admin.causes import explanations
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status, console, counted
 from qunfs.cli.replica_rows import FIGURES as FIGURES
@@ -25,7 +25,7 @@ __getattr__ = attributes_of(__name__)
 if TYPE_CHECKING:
     from qunfs.cli.contents_status import ContentsStatus
     from qunfs.cluster import Cluster
-    from qunfs.mounts import MountRecord
+    from qunfs.host.mounts import MountRecord
 
 
 def status(
@@ -55,19 +55,20 @@ def status(
     With --check: 0 healthy, 1 degraded, 2 down, 3 could not be checked.
     """
     if check:
-        from qunfs.cli import health
+        from qunfs.admin import health
 
         raise typer.Exit(health.check(directory, client, timeout, as_json))
     _tell_all(directory, client, as_json)
 
 
 def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
-    from qunfs import cluster, mounts
-    from qunfs.cli import unsent
-    from qunfs.cli.asking import ask
+    from qunfs import cluster
+    from qunfs.admin import unsent
+    from qunfs.admin.asking import ask
+    from qunfs.admin.older import cut_off, newest, older
+    from qunfs.admin.suspects import accusations, suspects
     from qunfs.cli.litter import litter_objects, littering, littering_lines
-    from qunfs.cli.older import cut_off, newest, older
-    from qunfs.cli.suspects import accusations, suspects
+    from qunfs.host import mounts
 
     loaded = cluster.load(directory)
     progress = Status()
@@ -116,8 +117,8 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
 
 
 def _tell_of_replicas(loaded: "Cluster", rows: Sequence[Row]) -> None:
-    from qunfs.cli.clocks import complaints
-    from qunfs.cli.disks import full_disks
+    from qunfs.admin.clocks import complaints
+    from qunfs.admin.disks import full_disks
 
     _print_table(rows)
     tell(headline(loaded, rows))
@@ -154,7 +155,7 @@ def _tell_of_room(rows: Sequence[Row]) -> None:
 def _tell_of_mounts(
     loaded: "Cluster", records: "Sequence[MountRecord]", abandoned: "Sequence[MountRecord]", waiting: str | None
 ) -> None:
-    from qunfs import mounts
+    from qunfs.host import mounts
 
     for record in records:
         tell_whole(f"{record.mountpoint} (process {record.pid}, {record.client}) {_doing(loaded, record, waiting)}")
@@ -178,7 +179,7 @@ def _contents(loaded: "Cluster", client: str | None) -> "ContentsStatus | None":
 
 def _tell_learning(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> None:
     """Say who is starting or rebuilding, and whether another one may be stopped meanwhile."""
-    from qunfs.cli.learners import is_whole, progress
+    from qunfs.admin.learners import is_whole, progress
 
     learning = [row for row in rows if not is_whole(row)]
     if not learning:
@@ -221,7 +222,7 @@ def _doing(loaded: "Cluster", record: "MountRecord", waiting: str | None) -> str
 
 def _is_detached(record: "MountRecord") -> bool:
     """Whether a mount has left its mount point and serves those that still work in it."""
-    from qunfs import mounts
+    from qunfs.host import mounts
 
     return record.nfs_clients is None and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
 

@@ -16,16 +16,16 @@ from rich.console import Console
 from rich.control import Control
 from rich.text import Text
 
-from qunfs import mounts
-from qunfs.cli import links
-from qunfs.cli.asking import ask_all
-from qunfs.cli.client_process import RECORD_SECONDS
-from qunfs.cli.disks import is_full
-from qunfs.cli.learners import is_learning, is_starting
+from qunfs.admin import links
+from qunfs.admin.asking import ask_all
+from qunfs.admin.disks import is_full
+from qunfs.admin.learners import is_learning, is_starting
 from qunfs.cli.replica_rows import FIGURES, Row, headline, replica_rows
 from qunfs.cli.screen import columns, wrapped
 from qunfs.cluster import Cluster
+from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.driver.client import QuClient
+from qunfs.host import mounts
 
 _Rates = Mapping[str, tuple[Sequence[str], float]]
 """By column: the counters that it adds up, and its unit."""

@@ -29,8 +29,8 @@ def trace(
     Exit codes: 0 or whatever else the command ends with; 1 could not trace (one line says why), 2 wrong usage, 126 the
     command cannot be run, 127 it is not found.
     """
+    from qunfs.admin.which_mount import mount_of
     from qunfs.cli.trace_view import run
-    from qunfs.cli.which_mount import mount_of
 
     mountpoint, _ = mount_of(path, "see: findmnt -t fuse.qunfs")
     sys.exit(run(mountpoint, command, output, everyone=everyone, only_totals=summary))

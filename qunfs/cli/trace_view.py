@@ -14,10 +14,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, TextIO
 
-from qunfs import mounts
+from qunfs.admin.which_mount import trace_address
 from qunfs.cli.output import counted, say
 from qunfs.cli.screen import columns, plain
-from qunfs.cli.which_mount import trace_address
+from qunfs.host import mounts
 from qunfs.net.local import is_trusted
 from qunfs.protocol.model.errors import LocalError
 

@@ -29,8 +29,8 @@ def umount(
     Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent,
     2 wrong usage.
     """
-    from qunfs import mounts
-    from qunfs.cli import unsent
+    from qunfs.admin import unsent
+    from qunfs.host import mounts
     from qunfs.protocol.model.errors import LocalError
 
     folder = unsent.folder_named_at(mountpoint)

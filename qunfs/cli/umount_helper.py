@@ -7,10 +7,10 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs import mounts, processes
-from qunfs.cli import unsent
+from qunfs.admin import unsent
 from qunfs.cli.mount_helper import run_helper
 from qunfs.cli.output import say
+from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
 _PATIENCE_S: Final = 20.0

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from qunfs.admin.starting import has_lost_data, of_this_machine, start, start_upkeep
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
 from qunfs.cli.output import Status, counted, say
-from qunfs.cli.starting import has_lost_data, of_this_machine, start, start_upkeep
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -45,9 +45,10 @@ def up(
     Exit codes: 0 all of this machine listen, 1 one did not start (its log's last line says why) or none is of this
     machine, 2 wrong usage.
     """
-    from qunfs import cluster, processes
-    from qunfs.cli.listening import listen_on, loopback_warnings
+    from qunfs import cluster
     from qunfs.cluster import taken
+    from qunfs.daemons.listening import listen_on, loopback_warnings
+    from qunfs.host import processes
 
     listen_on(listen)
     loaded = taken.checked(cluster.load(directory))
@@ -101,7 +102,7 @@ def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
 
 
 def _tell_of_clocks(loaded: "Cluster") -> None:
-    from qunfs.cli.clocks import clocks_of
+    from qunfs.admin.clocks import clocks_of
 
     for line in clocks_of(loaded):
         say(line)
@@ -109,7 +110,7 @@ def _tell_of_clocks(loaded: "Cluster") -> None:
 
 def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
     """Say and return which replicas have not been told that cluster.toml has changed since they started."""
-    from qunfs import processes, reloading
+    from qunfs.host import processes, reloading
 
     pids = {server: processes.replica_pid(loaded, server) or 0 for server in running}
     words = {server: reloading.last_word(loaded, server, pid) for server, pid in pids.items()}

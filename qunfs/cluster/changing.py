@@ -15,6 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import keys, taken
 from qunfs.cluster.contents import any_key, give_key, with_block_ports, with_contents
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
@@ -36,7 +37,6 @@ from qunfs.cluster.model import (
 from qunfs.cluster.saved_text import decoded
 from qunfs.cluster.successor import require_same_key
 from qunfs.net.tls import Peer
-from qunfs.paths import give_to_owner, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 

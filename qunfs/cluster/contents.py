@@ -7,9 +7,9 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, fingerprint_of, is_free, is_loopback, read_key
-from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 _PORT_DISTANCE: Final = 100

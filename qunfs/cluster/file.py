@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, cast
 
+from qunfs.base.paths import absolute, read_small
 from qunfs.cluster.model import (
     CLIENTS_MAX,
     FILE_NAME,
@@ -26,7 +27,6 @@ from qunfs.cluster.saved_text import parsed
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, Table
 from qunfs.cluster.times import TIME_KEYS, Times
-from qunfs.paths import absolute, read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem

@@ -5,7 +5,7 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from qunfs.paths import give_to_owner
+from qunfs.base.paths import give_to_owner
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """What a principal's keys may consist of; the certificate, by which they are known, comes last."""

@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import absolute
 from qunfs.cluster.contents import with_contents
 from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server, is_free
 from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
-from qunfs.paths import absolute
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import QuorumSystem, threshold

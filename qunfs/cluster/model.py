@@ -12,9 +12,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final, Literal
 
+from qunfs.base.paths import SMALL_BYTES_MAX, read_small
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
-from qunfs.paths import SMALL_BYTES_MAX, read_small
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.quorum import QuorumSystem

@@ -10,11 +10,11 @@ import shlex
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.file import has_changed, load, parse, read, text_of
 from qunfs.cluster.history import differences, follows, is_altered, link_of
 from qunfs.cluster.model import FILE_NAME, Cluster
-from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""The client of a mount: which operations it answers itself, and which go to the replicas (docs/internals/file-layer.md).
+"""The client of a mount: which operations it answers itself, and which go to the replicas (file-layer.md).
 
 A query is answered from the copies while the lease is valid.  An update is either *gathered* (run on the copies,
 journalled, acknowledged and sent later) or sent at once; then the replicas' report brings the copies up to date.

@@ -11,7 +11,7 @@ from typing import Final
 
 from qunfs.cluster import Cluster
 from qunfs.deploy.templates import Deployment, filled, plain
-from qunfs.processes import followed, log_directory
+from qunfs.host.processes import followed, log_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
 

@@ -6,13 +6,13 @@ Each reading has a number, so that it shows which of two objects was read later.
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.fsck.namespace_database import Book, State
 from qunfs.nfs.types import fattr3
 from qunfs.objects.codes import COOKIE_MAX, REPLICATED
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import Attributes, DirectoryHeader, Entry
+from qunfs.scan.namespace_database import Book, State
 
 _SCHEMA: Final = (
     "CREATE TABLE copied (id INTEGER PRIMARY KEY, reading INTEGER NOT NULL, attributes BLOB, target BLOB)",

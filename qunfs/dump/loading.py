@@ -14,7 +14,6 @@ from typing import Any, BinaryIO, Final
 import trio
 
 from qunfs.dump.lines import Broken, Directory, End, Header, Item, Name, as_argument, parse_line
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -23,6 +22,7 @@ from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.walk import SUPERUSER
 
 LINE_BYTES_MAX: Final = 1 << 20
 """More than any line has: 64 KiB of extended attributes as \\u0000 are 384 KiB."""

@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 import trio
 
 from qunfs.dump.copy import Copy
-from qunfs.fsck.namespace_database import State
-from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.scan.namespace_database import State
+from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
 
 _TOGETHER: Final = 256
 """Limits.queries_per_message_max."""

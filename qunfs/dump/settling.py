@@ -14,11 +14,11 @@ from typing import Final
 
 from qunfs.dump.copy import Copy
 from qunfs.dump.reading import Reader
-from qunfs.fsck.census import Census, Replicas
-from qunfs.fsck.walk import generation
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.census import Census, Replicas
+from qunfs.scan.walk import generation
 
 ROUNDS_MAX: Final = 16
 _LOOKS_MAX: Final = 16

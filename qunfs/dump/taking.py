@@ -13,9 +13,9 @@ from qunfs.dump.lines import Header
 from qunfs.dump.reading import Reader
 from qunfs.dump.settling import Settling
 from qunfs.dump.writing import Writer, Written
-from qunfs.fsck.census import Replicas
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.census import Replicas
 
 STILL_S: Final = 30.0
 

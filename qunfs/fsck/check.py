@@ -4,21 +4,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from qunfs.fsck.census import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
 from qunfs.fsck.checks import suspicions
 from qunfs.fsck.confirming import SecondWalk, confirmed
 from qunfs.fsck.contents import ContentsCheck
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, Report
-from qunfs.fsck.lagging import Lagging, by_server, has_lost
-from qunfs.fsck.namespace_database import Book
 from qunfs.fsck.repairing import Repairs
-from qunfs.fsck.walk import Walk
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.census import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
+from qunfs.scan.lagging import Lagging, by_server, has_lost
+from qunfs.scan.namespace_database import Book
+from qunfs.scan.walk import Walk
+from qunfs.vfs.contents import ContentStore
 
 
 def _silent(_text: str) -> None:

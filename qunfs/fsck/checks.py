@@ -9,10 +9,10 @@ from itertools import islice
 from typing import Final
 
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind
-from qunfs.fsck.namespace_database import Book
 from qunfs.objects.codes import COOKIE_MAX, ftype3
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import FIRST_COOKIE
+from qunfs.scan.namespace_database import Book
 
 OF_THE_WALK: Final = (Kind.LINKS, Kind.ORPHAN, Kind.CYCLE)
 """Kinds that say something about names which were not found: only another whole walk can confirm them."""

@@ -11,13 +11,13 @@ from typing import Any, Final
 
 from qunfs.fsck.checks import OF_THE_WALK, suspicions
 from qunfs.fsck.findings import Fault, Kind
-from qunfs.fsck.namespace_database import Book
-from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, generation, replies
 from qunfs.nfs.calls import Reply, query_call
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.namespace_database import Book
+from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 
 WALKS_MAX: Final = 3
 """Walks that are made to confirm something while directories move."""

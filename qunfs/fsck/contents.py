@@ -11,16 +11,16 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind
-from qunfs.fsck.namespace_database import Book
-from qunfs.fsck.walk import SUPERUSER, attributes_in, replies
-from qunfs.fuse_client.contents import ContentStore
-from qunfs.fuse_client.journal import JournalFile
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.scan.namespace_database import Book
+from qunfs.scan.walk import SUPERUSER, attributes_in, replies
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.journal import JournalFile
 
 ASIDE: Final = "lost+found"
 

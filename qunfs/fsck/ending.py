@@ -10,15 +10,15 @@ from typing import Final
 
 import trio
 
-from qunfs.fsck.census import Census
-from qunfs.fsck.histories import Replicas
-from qunfs.fsck.lagging import refresh
-from qunfs.fsck.walk import SUPERUSER, replies
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects.ids import type_of
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.census import Census
+from qunfs.scan.histories import Replicas
+from qunfs.scan.lagging import refresh
+from qunfs.scan.walk import SUPERUSER, replies
 
 _READ_TOGETHER: Final = 1024
 _AT_ONCE: Final = 16

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from qunfs.fsck.findings import Fate, Fault, Kind
-from qunfs.fsck.walk import SUPERUSER, generation
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
@@ -17,6 +16,7 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.walk import SUPERUSER, generation
 
 LOST_AND_FOUND: Final = b"lost+found"
 

@@ -5,10 +5,6 @@ from array import array
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from qunfs.fsck.census import Census
-from qunfs.fsck.histories import TOGETHER, Replicas
-from qunfs.fsck.lagging import refresh
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import type_of
 from qunfs.objects.outdated import OUTDATED
@@ -16,6 +12,10 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.census import Census
+from qunfs.scan.histories import TOGETHER, Replicas
+from qunfs.scan.lagging import refresh
+from qunfs.scan.walk import SUPERUSER
 
 WORTH_BYTES: Final = 1024
 """The update leaves a version and an entry of its own."""

@@ -7,11 +7,11 @@ import pyfuse3
 
 from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.fuse_client.directories import Directories
-from qunfs.fuse_client.files import Files
-from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.nfs.types import RENAME3res, fattr3, wcc_data
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import ABSENT, NameCache
 
 
 def void_in_kernel(inode: int) -> None:

@@ -10,12 +10,12 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, TypeGuard
 
 from qunfs.fuse_client.errors import check
-from qunfs.fuse_client.files import Files
-from qunfs.fuse_client.name_cache import Mark, NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, entryplus3, fattr3, nfsstat3
 from qunfs.objects.permissions import SEARCH, granted
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import Mark, NameCache
 
 PAGE_BYTES: Final = 65_536
 """What one READDIRPLUS asks for; the kernel takes 4 KiB at a time."""

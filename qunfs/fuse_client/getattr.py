@@ -9,11 +9,11 @@ import pyfuse3
 
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.errors import GONE
-from qunfs.fuse_client.files import Files, OpenFile
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import Files, OpenFile
 
 
 class AttributeReader:

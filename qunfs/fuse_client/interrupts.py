@@ -17,8 +17,8 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client import cheap_lock
 from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.vfs import cheap_lock
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.recent import remember
+from qunfs.base.recent import remember
 
 SIZES_MAX: Final = 16_384
 _EARLIER_MAX: Final = 32

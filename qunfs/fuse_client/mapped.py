@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from qunfs.fuse_client.files import OpenFile, mode_once_written
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import OpenFile, mode_once_written
 
 WRITTEN_BACK_S: Final = 40.0
 """When the kernel has written what was in a mapping at a time: pages are old after 30 s, and looked for every 5."""

@@ -18,19 +18,19 @@ from typing import Final
 import pyfuse3
 import trio
 
-from qunfs import mounts
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
-from qunfs.fuse_checks import DEVICE, require_fusermount
 from qunfs.fuse_client import interrupts
-from qunfs.fuse_client.belonging import open_folder
-from qunfs.fuse_client.contents import ContentStore, raise_descriptor_limit
-from qunfs.fuse_client.gathering import gathering
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.fuse_client.replication import BlockAccess, replicating
+from qunfs.host import mounts
+from qunfs.host.fuse_checks import DEVICE, require_fusermount
+from qunfs.host.processes import followed
 from qunfs.nfs.service import MetadataService
-from qunfs.processes import followed
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.contents import ContentStore, raise_descriptor_limit
+from qunfs.vfs.gathering import gathering
+from qunfs.vfs.replication import BlockAccess, replicating
 
 log = logging.getLogger(__name__)
 

@@ -12,10 +12,8 @@ from qunfs.fuse_client.creating import flags_of_creation
 from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.errors import StatusError, handler
-from qunfs.fuse_client.files import Files
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
-from qunfs.fuse_client.name_cache import ABSENT
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
@@ -23,6 +21,8 @@ from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import ABSENT
 
 log = logging.getLogger(__name__)
 

@@ -28,27 +28,27 @@ from qunfs.fuse_client import xattr_flags
 from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.errors import StatusError, handler, prompt_handler
-from qunfs.fuse_client.file_io import FileIO
-from qunfs.fuse_client.files import Files, Handle
-from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
-from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.reopening import Reopenings, part_of_open
-from qunfs.fuse_client.replicated_io import ReplicatedIO
-from qunfs.fuse_client.replication import Replication
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.file_io import FileIO
+from qunfs.vfs.files import Files, Handle
+from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.name_cache import ABSENT, NameCache
+from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.replication import Replication
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 """Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""

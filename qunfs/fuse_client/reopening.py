@@ -16,9 +16,9 @@ from typing import Any, Final, ParamSpec, TypeVar
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.files import OpenFile
+from qunfs.base.recent import remember
 from qunfs.fuse_client.kernel_sizes import KernelSizes
-from qunfs.recent import remember
+from qunfs.vfs.files import OpenFile
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -11,14 +11,14 @@ import pyfuse3
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owns_by_capability
 from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
-from qunfs.fuse_client.file_io import FileIO
-from qunfs.fuse_client.files import Files, Handle, OpenFile
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.mapped import time_is_set
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.file_io import FileIO
+from qunfs.vfs.files import Files, Handle, OpenFile
 
 _SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ABOUT_NS: Final = 10_000_000_000

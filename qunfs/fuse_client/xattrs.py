@@ -9,8 +9,8 @@ import pyfuse3
 from qunfs.fuse_client import xattr_flags
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.credentials import CredentialCache
-from qunfs.fuse_client.files import Files
 from qunfs.nfs.service import MetadataService
+from qunfs.vfs.files import Files
 
 _XATTR_SPACES: Final = (b"user.", b"trusted.")
 """Namespaces that reach the service.  The kernel asks for security.capability at every write(2)."""

@@ -9,8 +9,8 @@ from prometheus_client import Histogram, Metric
 
 from qunfs.driver.client import QuClient
 from qunfs.driver.observing import Observed
+from qunfs.host.mounts import MountRecord
 from qunfs.metrics import address, page
-from qunfs.mounts import MountRecord
 
 _STALE_S: Final = 15.0
 """The record is renewed every second, unless the process hangs."""

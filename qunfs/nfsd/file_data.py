@@ -14,14 +14,7 @@ from typing import Final
 import trio
 
 from qunfs.fuse_client.attributes import AttributeCache
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.errors import GONE, StatusError, check
-from qunfs.fuse_client.file_io import FileIO
-from qunfs.fuse_client.files import Files, Handle, OpenFile
-from qunfs.fuse_client.gathering import Gathering
-from qunfs.fuse_client.name_cache import NameCache
-from qunfs.fuse_client.replicated_io import ReplicatedIO
-from qunfs.fuse_client.replication import Replication
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
@@ -29,6 +22,13 @@ from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.file_io import FileIO
+from qunfs.vfs.files import Files, Handle, OpenFile
+from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.name_cache import NameCache
+from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.replication import Replication
 
 REPORT_AFTER_S: Final = 2.0
 """When the replicas hear of writes that no COMMIT follows."""

@@ -14,10 +14,10 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import write_new
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
-from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 KEY_NAME: Final = "nfs.key"

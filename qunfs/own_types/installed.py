@@ -13,10 +13,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
 
+from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.own_types.object_type import ObjectType
 from qunfs.own_types.running import register
-from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Registry
 

@@ -9,7 +9,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
-from qunfs.paths import read_small
+from qunfs.base.paths import read_small
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 State: TypeAlias = MutableMapping[str, Any]

@@ -16,8 +16,8 @@ from typing import Final, Literal
 
 import lmdb
 
+from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
-from qunfs.system_errors import process_remedy
 
 Durability = Literal["sync", "async"]
 

@@ -8,9 +8,9 @@ import shutil
 import struct
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
-from qunfs.paths import sync_directory
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
 from qunfs.registers.messages import DISK_FULL, OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
 from qunfs.registers.server import RegisterServer

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.paths import sync_directory
+from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import QunfsError, StorageError
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows

@@ -10,10 +10,13 @@ from contextlib import ExitStack
 from types import MappingProxyType
 from typing import Any, Final
 
-from qunfs import garbage_collection, native
+from qunfs import native
+from qunfs.base import garbage_collection
+from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.history import link_of
 from qunfs.cluster.successor import renewed_servers, successor
+from qunfs.host.reloading import Word, give_word
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping, finish_requests_first
@@ -28,7 +31,6 @@ from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
-from qunfs.reloading import Word, give_word
 from qunfs.server.compaction import Compaction
 from qunfs.server.links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
 from qunfs.server.links import Links
@@ -37,7 +39,6 @@ from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
 from qunfs.server.sweep import Sweep
 from qunfs.server.turns import Turns
-from qunfs.system_errors import explained
 
 log = logging.getLogger("qunfs.server")
 

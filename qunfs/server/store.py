@@ -14,7 +14,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from qunfs.paths import sync_directory
+from qunfs.base.paths import sync_directory
+from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
@@ -22,7 +23,6 @@ from qunfs.protocol.store.versions import Genesis, VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 from qunfs.server.rewriting import remove_leftovers
-from qunfs.system_errors import process_remedy
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"

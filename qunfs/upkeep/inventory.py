@@ -12,7 +12,7 @@ from typing import Final
 
 from qunfs.blocks import tree
 from qunfs.blocks.names import HOLE
-from qunfs.fsck.namespace_database import Book
+from qunfs.scan.namespace_database import Book
 
 _SCHEMA: Final = (
     "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",

@@ -18,12 +18,12 @@ import trio
 from qunfs.cluster import keys
 from qunfs.driver.client import QuClient
 from qunfs.fsck.contents import object_of
-from qunfs.fsck.walk import replies
-from qunfs.fuse_client import belonging
 from qunfs.nfs.calls import query_call
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
+from qunfs.scan.walk import replies
 from qunfs.upkeep.schedule import minute_or
+from qunfs.vfs import belonging
 
 log = logging.getLogger("qunfs.mount")
 

@@ -16,7 +16,7 @@ import trio
 import qunfs
 from qunfs.cluster import Cluster
 from qunfs.driver.registers import Registers
-from qunfs.mounts import MountRecord
+from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.registers.variants import u_dissemination
 from qunfs.upkeep import notices

@@ -18,10 +18,6 @@ from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Vault
 from qunfs.fsck.findings import FINDINGS_MAX
-from qunfs.fsck.walk import SUPERUSER
-from qunfs.fuse_client.belonging import open_folder
-from qunfs.fuse_client.contents import ContentStore, is_cut, is_marked, read_all
-from qunfs.fuse_client.journal import JournalFile
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
@@ -29,7 +25,11 @@ from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.survey import Survey
+from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.contents import ContentStore, is_cut, is_marked, read_all
+from qunfs.vfs.journal import JournalFile
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5

@@ -12,11 +12,6 @@ import trio
 from qunfs.blocks import tree
 from qunfs.blocks.sealing import Damaged, Seal
 from qunfs.driver.client import QuClient
-from qunfs.fsck.census import Census
-from qunfs.fsck.histories import TOGETHER, histories_of, is_at_rest
-from qunfs.fsck.lagging import settle as settle_object
-from qunfs.fsck.litter import SAMPLE
-from qunfs.fsck.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.nfs.calls import Reply, parse_answer, query_call
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -24,6 +19,11 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_file
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
+from qunfs.scan.census import Census
+from qunfs.scan.histories import TOGETHER, histories_of, is_at_rest
+from qunfs.scan.lagging import settle as settle_object
+from qunfs.scan.litter import SAMPLE
+from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.upkeep.holders import READ_TOGETHER, Holders
 from qunfs.upkeep.inventory import Inventory
 
@@ -103,7 +103,7 @@ class Survey:
     async def _settle(self, servers: Sequence[int]) -> None:
         """A killed client's commit can escape one quorum and be completed by another days later.
 
-        After this it has either happened or never will (docs/internals/protocol.md, "Settled objects").  Each object is looked
+        After this it has either happened or never will (protocol.md, "Settled objects").  Each object is looked
         at twice, and lists that agree are as good as the first look.
         """
         self.inventory.take_unsettled(TOPOLOGY)

@@ -1,4 +1,4 @@
-"""Burial beside stale caches, old and lost disks, wrong clocks and floods (docs/internals/protocol.md, "Dead objects")."""
+"""Burial beside stale caches, old and lost disks, wrong clocks and floods (protocol.md, "Dead objects")."""
 
 from copy import deepcopy
 

@@ -1,4 +1,4 @@
-"""What a client without permission gets to see, whatever it sends (docs/reference/security.md, "What a client can learn")."""
+"""What a client without permission gets to see, whatever it sends (security.md, "What a client can learn")."""
 
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A client alone keeps to its bound against liars that frame correct servers (docs/internals/protocol.md, "A client alone")."""
+"""A client alone keeps to its bound against liars that frame correct servers (protocol.md, "A client alone")."""
 
 import pytest
 

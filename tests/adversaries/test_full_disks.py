@@ -1,4 +1,4 @@
-"""Nobody fills the room that is kept for removals, and clients are told the truth about it (docs/internals/protocol.md, "Full
+"""Nobody fills the room that is kept for removals, and clients are told the truth about it (protocol.md, "Full
 disks").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.

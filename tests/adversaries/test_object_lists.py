@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import trio
 
-from qunfs.fsck.census import Census
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.evidence import Finding
@@ -23,6 +22,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
+from qunfs.scan.census import Census
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A
 from tests.support.records import timestamp

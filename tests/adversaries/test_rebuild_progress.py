@@ -9,7 +9,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from qunfs.fsck.lagging import refresh
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.history import (
     ZERO,
@@ -35,6 +34,7 @@ from qunfs.protocol.replica.learning import WHOLE, Learning
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.scan.lagging import refresh
 from tests.adversaries.disk_steps import learns_all_but_b
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A, B, C

@@ -1,4 +1,4 @@
-"""A rebuild loses nothing that is established, and establishes nothing that has lost (docs/internals/protocol.md, "Learning
+"""A rebuild loses nothing that is established, and establishes nothing that has lost (protocol.md, "Learning
 anew").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which

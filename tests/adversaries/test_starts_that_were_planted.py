@@ -53,7 +53,9 @@ def test_the_next_liar_cannot_have_a_serving_successor_set_its_data_aside(keys_a
     assert stage.is_whole(OWNER)
 
 
-LATE_KEYS = pytest.mark.xfail(reason='a stated limit (docs/internals/protocol.md, "Successors"): it waits for that server')
+LATE_KEYS = pytest.mark.xfail(
+    reason='a stated limit (docs/internals/protocol.md, "Successors"): it waits for that server'
+)
 
 
 @pytest.mark.parametrize("keys_are_late", [False, pytest.param(True, marks=LATE_KEYS)])

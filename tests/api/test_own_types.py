@@ -13,8 +13,7 @@ import pytest
 import trio
 
 import qunfs
-from qunfs import processes
-from qunfs.fsck.lagging import settle
+from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.own_types.ids import OWN_TYPE, id_of
 from qunfs.own_types.installed import register_all
@@ -23,6 +22,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, Roll
 from qunfs.protocol.model.operation import Operation, Registry
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.lagging import settle
 from tests.api.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 
 SOURCE = Path(__file__).with_name("shelf.py").read_text()

@@ -1,4 +1,4 @@
-"""The examples of docs/reference/api.md, as they stand there: each names its file, and says in comments what it prints."""
+"""The examples of api.md, as they stand there: each names its file, and says in comments what it prints."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import qunfs
-from qunfs import processes
+from qunfs.host import processes
 from qunfs.native import ROOT
 
 BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/api.md").read_text(), re.DOTALL)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from random import Random
 
-from qunfs.bench.attacks import NOBODY, Attack
+from qunfs.adversary.attacks import NOBODY, Attack
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.client.repair_plan import Identity

@@ -13,7 +13,8 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.bench import attacking, malevolent, malevolent_client, relentless
+from qunfs.adversary import malevolent, relentless
+from qunfs.bench import attacking, malevolent_client
 from qunfs.bench.attacked_client import FILES, PatientRecorder, _groups
 from qunfs.bench.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
 from qunfs.bench.measuring.closed_loop import Schedule, run_loops

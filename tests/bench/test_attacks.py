@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from qunfs.bench import attacks
-from qunfs.bench.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
+from qunfs.adversary import attacks
+from qunfs.adversary.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.replica.state_machine import Origin
 from tests.bench.in_memory import READER, TARGET, WRITER, InMemory

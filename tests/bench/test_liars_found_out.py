@@ -16,11 +16,12 @@ from typing import Any
 
 import pytest
 
-from qunfs import mounts, processes
-from qunfs.bench import malevolent, postmark
+from qunfs.adversary import malevolent
+from qunfs.bench import postmark
 from qunfs.bench.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
+from qunfs.host import mounts, processes
 from tests.support.clusters import running
 from tests.support.programs import needs_fuse
 
@@ -84,7 +85,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
     mountpoint.mkdir()
     scratch.mkdir()
     processes.stop(six, [LIAR])
-    processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.bench.malevolent")
+    processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.adversary.malevolent")
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(six.directory), str(mountpoint)]
     subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
     try:

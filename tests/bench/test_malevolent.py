@@ -8,10 +8,10 @@ import msgpack
 import pytest
 import trio
 
-from qunfs import processes
-from qunfs.bench import lies, malevolent
+from qunfs.adversary import lies, malevolent
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
+from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Call, Credentials
 from tests.support.clusters import running
@@ -50,7 +50,9 @@ def test_clients_count_right_whatever_one_replica_says(six: Cluster, kind: str, 
 
     trio.run(count)
     processes.stop(six, [server])
-    processes.start_and_wait(six, [server], ["--kind", kind, "--durability", "async"], module="qunfs.bench.malevolent")
+    processes.start_and_wait(
+        six, [server], ["--kind", kind, "--durability", "async"], module="qunfs.adversary.malevolent"
+    )
     try:
         trio.run(count)
     finally:

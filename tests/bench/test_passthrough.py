@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts
 from qunfs.bench import mounted
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 

@@ -12,7 +12,7 @@ import msgpack
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.baselines.pbft import driver, keys, runner
 from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
@@ -20,6 +20,7 @@ from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.system import processes_of, tear_down
+from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.disk_rows import DiskRows

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from qunfs.bench import malevolent, relentless
-from qunfs.bench.attacks import NOBODY, Attack, Barriers
-from qunfs.bench.lies import under_a_barrier
+from qunfs.adversary import malevolent, relentless
+from qunfs.adversary.attacks import NOBODY, Attack, Barriers
+from qunfs.adversary.lies import under_a_barrier
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.history import Kind, ReplicaHistory
 from qunfs.protocol.model.messages import QueryReply, Reply, Shown, Status, UpdateReply

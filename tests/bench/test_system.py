@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import processes
 from qunfs.bench import system
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 SLEEP = "import time; time.sleep(60)"

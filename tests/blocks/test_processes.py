@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs import cluster, processes
-from qunfs.bench.lying_blocks import lying
+from qunfs import cluster
+from qunfs.adversary.lying_blocks import lying
 from qunfs.bench.system import processes_of, temporary_replicas
 from qunfs.block_server import priority
 from qunfs.block_server.supervisor import block_pid, require_running
@@ -22,6 +22,7 @@ from qunfs.blocks.messages import GET
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import changing, keys
 from qunfs.cluster.file import text_of
+from qunfs.host import processes
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.blocks.samples import blocks_of

@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 
 FAKE_REPLICA = """
     import os, signal, socket, sys

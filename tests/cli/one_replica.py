@@ -5,7 +5,8 @@ import signal
 import subprocess
 from pathlib import Path
 
-from qunfs import cluster, processes
+from qunfs import cluster
+from qunfs.host import processes
 from tests.support.programs import done, skip_without_fuse
 
 

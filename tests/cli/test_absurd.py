@@ -12,13 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs import cluster, mounts, processes, reloading
+from qunfs import cluster
+from qunfs.base.system_errors import is_expected
 from qunfs.cli import fsck, main
 from qunfs.cli.main import run
 from qunfs.cli.output import in_words
 from qunfs.cluster import Cluster, changing
+from qunfs.host import mounts, processes, reloading
 from qunfs.protocol.model.errors import LocalError
-from qunfs.system_errors import is_expected
 
 MANY = "9" * 5000
 

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
-from qunfs.cli.clocks import complaints, refusing
+from qunfs import cluster
+from qunfs.admin.clocks import complaints, refusing
 from qunfs.cli.status import what_is_missing
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
 from tests.support.programs import needs_fuse, qunfs
 

@@ -8,9 +8,9 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs import cluster
+from qunfs.admin.learners import progress
 from qunfs.cli import main
 from qunfs.cli.init import parse_addresses
-from qunfs.cli.learners import progress
 from qunfs.cli.program import program
 from qunfs.cli.status import replica_rows, what_is_missing
 from qunfs.cluster import Cluster

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import processes
-from qunfs.cli.asking import ask
+from qunfs.admin.asking import ask
 from qunfs.cluster import Cluster, Times, changing
+from qunfs.host import processes
 from tests.store.disks import disk
 from tests.support.clusters import ASYNC, running, status
 from tests.support.programs import done, eventually, qunfs, said

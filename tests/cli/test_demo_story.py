@@ -3,12 +3,12 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import processes
 from qunfs.bench.postmark import Phase, Progress
 from qunfs.bench.system import System
 from qunfs.cli import demo_story
 from qunfs.cli.demo_story import Event, Story
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from qunfs import processes
 from qunfs.cli.dump import _output
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from tests.support.clusters import running
 from tests.support.programs import done, eventually, qunfs
 

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, mounts, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import ID_MAX
+from qunfs.host import mounts, processes
 from tests.support.clusters import running, status
 from tests.support.programs import PATIENCE_S, done, eventually, qunfs
 

@@ -13,9 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, mounts, processes
-from qunfs.cli.disks import full_disks
+from qunfs import cluster
+from qunfs.admin.disks import full_disks
 from qunfs.cluster import Cluster
+from qunfs.host import mounts, processes
 from tests.support.programs import done
 from tests.watching.tools import here
 

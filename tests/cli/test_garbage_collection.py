@@ -5,7 +5,7 @@ import subprocess
 import sys
 import weakref
 
-from qunfs.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, Collector
+from qunfs.base.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, Collector
 
 ENDING = """
 import contextlib

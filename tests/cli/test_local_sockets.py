@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.driver.client import open_client
+from qunfs.host import processes
 from qunfs.net.local import NAME
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE

@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from tests.support.clusters import status
 from tests.support.programs import done, eventually, qunfs
 

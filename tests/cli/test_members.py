@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs import mounts, processes, reloading
 from qunfs.bench.counter_client import increment_of
 from qunfs.cluster import Cluster, changing, create, load
 from qunfs.driver.client import QuClient, open_client
+from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
 from tests.cli.bundles import bundle_of, unpacked
 from tests.support.clusters import running, status
@@ -307,7 +307,7 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
             assert (refused.returncode, "it lets in client lost" in refused.stderr) == (1, True)
     finally:
         done("down", ours)
-    blocks = [sys.executable, "-m", "qunfs.cli.serve_blocks", ours, "0", "async", str(os.getpid())]
+    blocks = [sys.executable, "-m", "qunfs.daemons.serve_blocks", ours, "0", "async", str(os.getpid())]
     assert b"it lets in client lost" in subprocess.run(blocks, capture_output=True, timeout=60).stderr
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts, processes
 from qunfs.cluster import Cluster
+from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import running
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse, qunfs

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs import mounts
-from qunfs.cli import client_process, mount_process
-from qunfs.cli.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
 from qunfs.cluster import Cluster
+from qunfs.daemons import client_process, mount_process
+from qunfs.daemons.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 

@@ -6,10 +6,10 @@ from typing import Any, cast
 
 import pytest
 
-from qunfs.cli import mount_versions
-from qunfs.cli.mount_versions import FileVersions
-from qunfs.cli.older import cut_off, newest, older
+from qunfs.admin.older import cut_off, newest, older
 from qunfs.cluster import Cluster
+from qunfs.daemons import mount_versions
+from qunfs.daemons.mount_versions import FileVersions
 from qunfs.driver.client import QuClient
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground
 

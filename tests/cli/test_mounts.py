@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts
 from qunfs.cluster import Cluster
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 
 ODD = "/mnt/ends\x0ca\x85line\r\u2028elsewhere"

@@ -10,8 +10,8 @@ import pytest
 import trio
 from typer.testing import CliRunner
 
-from qunfs.cli.nfs_process import mount_command
 from qunfs.cli.program import program
+from qunfs.daemons.nfs_process import mount_command
 from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
 from tests.nfsd.caller import Caller, ok
 from tests.nfsd.locks.machine import Machine

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -1,9 +1,9 @@
 """A server that is replaced on the machine which still has its data does not go on with that."""
 
-from qunfs import processes, reloading
+from qunfs.admin.asking import ask
 from qunfs.bench.system import temporary_replicas
-from qunfs.cli.asking import ask
 from qunfs.cluster import changing
+from qunfs.host import processes, reloading
 from tests.support.programs import eventually
 
 

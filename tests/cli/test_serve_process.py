@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from qunfs.cli import serve_process
 from qunfs.cli.program import program
-from qunfs.cli.serve_process import ServeRequest, read_back
 from qunfs.cluster import Cluster
+from qunfs.daemons import serve_process
+from qunfs.daemons.serve_process import ServeRequest, read_back
 
 PLAIN = [
     "c --server 0",

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
+from qunfs import cluster
+from qunfs.host import processes
 
 STUMBLES = """
     import sys

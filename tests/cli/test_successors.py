@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import processes
-from qunfs.cli.asking import ask
+from qunfs.admin.asking import ask
 from qunfs.cluster import Cluster, load
+from qunfs.host import processes
 from tests.cli.bundles import bundle_of, unpacked
 from tests.support.programs import done, eventually
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cli.server import replace
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import done
 

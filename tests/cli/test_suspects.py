@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.suspects import as_suspect, suspects, table
 from qunfs.cli.status import figures, replica_rows
-from qunfs.cli.suspects import as_suspect, suspects, table
 from qunfs.cluster import Cluster
-from qunfs.mounts import MountRecord
+from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.evidence import Evidence, Ground
 from qunfs.protocol.model.quorum import threshold
 

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
-from qunfs.cli.throttle import LINES_MAX, Throttle
+from qunfs import cluster
+from qunfs.host import processes
+from qunfs.host.throttle import LINES_MAX, Throttle
 from tests.support.programs import done, qunfs
 
 TIMES = 50

@@ -11,16 +11,16 @@ import trio
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Vault
 from qunfs.fuse_client.attributes import AttributeCache
-from qunfs.fuse_client.contents import ContentStore
-from qunfs.fuse_client.file_io import FileIO
-from qunfs.fuse_client.files import Files
-from qunfs.fuse_client.name_cache import NameCache
-from qunfs.fuse_client.replicated_io import ReplicatedIO
-from qunfs.fuse_client.replication import Replication
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.file_io import FileIO
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import NameCache
+from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.replication import Replication
 from tests.fuse.namespace import new_core
 
 SEAL = Seal(bytes(range(32)))

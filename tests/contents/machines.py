@@ -7,9 +7,9 @@ import signal
 import subprocess
 from pathlib import Path
 
-from qunfs import mounts, processes
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
+from qunfs.host import mounts, processes
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))

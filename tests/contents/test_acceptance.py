@@ -13,13 +13,13 @@ import time
 import pytest
 import trio
 
-from qunfs import mounts, processes
+from qunfs.adversary.lying_blocks import lying
 from qunfs.bench import postmark
-from qunfs.bench.lying_blocks import lying
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import BLOCK_BYTES, name_of
 from qunfs.blocks.sealing import Seal
+from qunfs.host import mounts, processes
 from tests.contents import writer
 from tests.contents.machines import FULL, run, running, status
 from tests.fuse.conftest import refused

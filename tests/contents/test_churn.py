@@ -7,12 +7,12 @@ import pytest
 
 from qunfs.blocks.cache import PLACES_MIN, Ring
 from qunfs.delegation.holder import Mode
-from qunfs.fuse_client.name_cache import ABSENT, REMOVED_MAX, NameCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.history_cache import REMOVED_KEPT
+from qunfs.vfs.name_cache import ABSENT, REMOVED_MAX, NameCache
 from tests.contents.conftest import SUPERUSER
 from tests.delegation import calls
 from tests.delegation.stage import Stage

@@ -14,9 +14,9 @@ from fcntl import F_SETFL, fcntl
 
 import pytest
 
-from qunfs import mounts
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.cluster.changing import add_client
+from qunfs.host import mounts
 from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
 from tests.support.programs import QUNFS, stopped

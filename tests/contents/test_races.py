@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.fuse_client import replicated_io
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.vfs import replicated_io
 from tests.contents.conftest import ALICE, SUPERUSER
 
 ANEW = os.O_WRONLY | os.O_TRUNC

@@ -10,11 +10,11 @@ import trio.testing
 
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.read_ahead import STREAM_FROM
-from qunfs.fuse_client import replicated_io
 from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import ROOT
+from qunfs.vfs import replicated_io
 from tests.contents.conftest import ALICE, BOB, SUPERUSER
 
 

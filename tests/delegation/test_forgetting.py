@@ -1,4 +1,4 @@
-"""Old entries of the duplicate cache go, and no update runs twice for that (docs/internals/protocol.md, "Exactly once")."""
+"""Old entries of the duplicate cache go, and no update runs twice for that (protocol.md, "Exactly once")."""
 
 import errno
 import struct

@@ -10,9 +10,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from qunfs import cluster, mounts, paths
+from qunfs import cluster
+from qunfs.base import paths
 from qunfs.cli.deploy import Kind, deploy
 from qunfs.deploy import machine
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 
 LOGGER = """

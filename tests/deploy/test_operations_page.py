@@ -1,4 +1,4 @@
-"""A new operator types what docs/guides/operations.md shows, on eight machines.  --rewrite-golden renews the page's output."""
+"""A new operator types what operations.md shows, on eight machines.  --rewrite-golden renews the page's output."""
 
 import re
 import shutil

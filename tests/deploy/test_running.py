@@ -19,7 +19,7 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     eventually(lambda: run("cat c/log/*").count("end of process") == 5)
     assert "in BlockService.step" in run("cat c/log/server-0.log")
     for log in ("mount-mnt", "nfs"):
-        assert "task qunfs.cli.client_process.stop_on_signals" in run(f"cat c/log/{log}.log")
+        assert "task qunfs.daemons.client_process.stop_on_signals" in run(f"cat c/log/{log}.log")
 
     assert run("cp -a c copy; qunfs down copy") == "0 replicas stopped\n"
     assert run("mv c moved; cp -a moved c; qunfs down c; rm -r c") == "0 replicas stopped\n"

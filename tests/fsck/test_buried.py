@@ -4,12 +4,12 @@ import pytest
 
 from qunfs.fsck.ending import end_removed
 from qunfs.fsck.findings import Kind
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import invocation
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
+from qunfs.scan.walk import SUPERUSER
 from tests.fsck import yard as yards
 
 

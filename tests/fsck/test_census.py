@@ -4,14 +4,14 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fsck import census
-from qunfs.fsck.census import Census
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
+from qunfs.scan import census
+from qunfs.scan.census import Census
 from tests.fsck.conftest import VERSION, Bench
 
 OLDER, NEWER = LogicalTimestamp(0, 0, 1, bytes(32)), LogicalTimestamp(2, 0, 1, bytes(32))

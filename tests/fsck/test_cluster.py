@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
+from qunfs.host import processes
 from qunfs.nfs.calls import Reply
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -312,7 +313,7 @@ def test_a_replica_that_lies_is_a_fault_and_the_rest_is_seen_as_it_is(six: Clust
         for number in range(10):
             (at / f"d{number}").mkdir()
     processes.stop(six, [2])
-    processes.start_and_wait(six, [2], ["--kind", "wrong-answers", *ASYNC], module="qunfs.bench.malevolent")
+    processes.start_and_wait(six, [2], ["--kind", "wrong-answers", *ASYNC], module="qunfs.adversary.malevolent")
     code, told = fsck(six)
     assert code == 4
     assert {fault["kind"] for fault in told["faults"]} == {"replica-contradicts"}

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.vfs.contents import ContentStore
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER
 

@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from qunfs.fsck.namespace_database import Book, printable
-from qunfs.fsck.walk import Walk
 from qunfs.objects.ids import ROOT
+from qunfs.scan.namespace_database import Book, printable
+from qunfs.scan.walk import Walk
 from tests.fsck.conftest import Bench, N
 
 

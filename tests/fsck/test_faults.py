@@ -4,10 +4,10 @@ import pytest
 
 from qunfs.fsck.checks import suspicions
 from qunfs.fsck.findings import Kind
-from qunfs.fsck.namespace_database import Book
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.checking import lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY
+from qunfs.scan.namespace_database import Book
 from tests.fsck.conftest import Bench, N
 from tests.fsck.indexes import DIRECTORY, FILE, SYMLINK, cookie_key, spoil_index
 from tests.nfs.conftest import ALICE, ROOT_USER

@@ -8,13 +8,13 @@ import pytest
 import trio
 
 from qunfs.cli.litter import litter_lines, litter_objects
-from qunfs.fsck import census
-from qunfs.fsck.histories import histories_of, is_at_rest
-from qunfs.fsck.lagging import settle
-from qunfs.fsck.litter import Litter
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Listed, Query, QueryItem, QueryReply, Reply, RollReply
+from qunfs.scan import census
+from qunfs.scan.histories import histories_of, is_at_rest
+from qunfs.scan.lagging import settle
+from qunfs.scan.litter import Litter
 from tests.fsck.yard import GUEST, KEEPER, Yard
 
 FILE, DIRECTORY, LEASE, LAST = 1 << 61, 1 << 62, 0x80 << 56, (1 << 64) - 1

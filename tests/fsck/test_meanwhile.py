@@ -5,12 +5,13 @@ from collections import Counter
 
 import pytest
 
-from qunfs.fsck import check, walk
+from qunfs.fsck import check
 from qunfs.fsck.checks import suspicions
 from qunfs.fsck.findings import Fault
-from qunfs.fsck.namespace_database import Book
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
+from qunfs.scan import walk
+from qunfs.scan.namespace_database import Book
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER
 from tests.nfs.tree import check_tree

@@ -4,11 +4,11 @@ import os
 from types import SimpleNamespace
 
 from qunfs.fsck import tidying
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.scan.walk import SUPERUSER
 from tests.fsck import yard as yards
 
 

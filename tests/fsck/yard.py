@@ -12,7 +12,6 @@ from qunfs.dump.taking import Dump
 from qunfs.dump.writing import Written
 from qunfs.fsck.check import Check
 from qunfs.fsck.findings import Report
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
@@ -28,6 +27,7 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.survey import Survey
 from tests.simulation.clock import WALL_ORIGIN_NS

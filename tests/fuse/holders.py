@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
 
-from qunfs import cluster, mounts, processes
-from qunfs.fuse_client.journal import NAME, JournalFile
+from qunfs import cluster
+from qunfs.host import mounts, processes
+from qunfs.vfs.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
 from tests.support.clusters import running
 from tests.support.programs import eventually, said, skip_without_fuse, stopped

@@ -21,7 +21,7 @@ if __name__ == "__main__":
         patch("qunfs.delegation.sender.DRAIN_S", 3600.0),  # or a busy machine's slow chains would stop the gathering
         patch("qunfs.delegation.tenure.PAUSE_FIRST_S", 0.0),
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
-        patch("qunfs.cli.client_process.RECORD_SECONDS", 0.1),
+        patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
     ):
         main()

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import trio
 
+from qunfs.base.garbage_collection import collect_rarely
 from qunfs.fuse_client.mount import MountOptions, serve
-from qunfs.garbage_collection import collect_rarely
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.namespace import SERVERS, RemoteQu, new_core

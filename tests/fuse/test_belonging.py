@@ -13,10 +13,10 @@ import pytest
 from qunfs import cluster
 from qunfs.cli.handover import handover
 from qunfs.cluster import Cluster, changing
-from qunfs.fuse_client import belonging, journal
-from qunfs.fuse_client.belonging import open_folder
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs import belonging, journal
+from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.contents import ContentStore
 
 STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
 

@@ -9,10 +9,10 @@ import trio
 import trio.testing
 
 from qunfs.delegation.holder import Mode
-from qunfs.fuse_client.contents import ContentStore
-from qunfs.fuse_client.gathering import Gathering
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.gathering import Gathering
 from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage
 from tests.fuse.samples import FIELDS

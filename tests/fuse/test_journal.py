@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.fuse_client.journal import NAME, JournalFile
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.journal import NAME, JournalFile
 from tests.fuse.samples import SEALED
 
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()

@@ -11,14 +11,14 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from qunfs.fuse_client import file_io
-from qunfs.fuse_client.contents import ContentStore, is_cut
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs import file_io
+from qunfs.vfs.contents import ContentStore, is_cut
 from tests.fuse.conftest import Mount, Mounter
 from tests.fuse.crashes import content_file, crash
 from tests.fuse.namespace import Namespace, new_core

@@ -2,9 +2,9 @@
 
 import pytest
 
-from qunfs.fuse_client import name_cache as names_module
-from qunfs.fuse_client.name_cache import ABSENT, PATIENCE_MIN, NameCache
 from qunfs.nfs.types import fattr3, ftype3, wcc_attr, wcc_data
+from qunfs.vfs import name_cache as names_module
+from qunfs.vfs.name_cache import ABSENT, PATIENCE_MIN, NameCache
 
 D = 77
 

@@ -4,12 +4,12 @@ import os
 import random
 from types import SimpleNamespace
 
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
 from tests.fuse.namespace import new_core
 
 USER = SimpleNamespace(uid=0, gid=0, pid=1)

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts
+from qunfs.host import mounts
 from tests.support.clusters import SharedCluster
 from tests.support.threads import at_once
 

@@ -11,9 +11,9 @@ import trio
 
 from qunfs.fuse_client.attributes import RELATIME_NS, AttributeCache, entry_attributes, relatime_due
 from qunfs.fuse_client.errors import StatusError, errno_of, handler
-from qunfs.fuse_client.name_cache import ABSENT, NameCache
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.name_cache import ABSENT, NameCache
 
 FILE = fattr3(ftype3.NF3REG, 0o640, 1, 10, 20, 1000, 1000, (0, 0), 0, 77, 1, 2, 3)
 

@@ -4,13 +4,13 @@ from contextlib import closing
 from types import SimpleNamespace
 
 from qunfs.fuse_client.attributes import AttributeCache
-from qunfs.fuse_client.contents import ContentStore
-from qunfs.fuse_client.file_io import FileIO
-from qunfs.fuse_client.files import Files
-from qunfs.fuse_client.name_cache import NameCache
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.file_io import FileIO
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import NameCache
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.support.local_qu import START_NS, LocalQu
 

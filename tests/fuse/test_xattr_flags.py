@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
+from qunfs.vfs.contents import ContentStore
 from tests.fuse.namespace import new_core
 
 ROUNDS = 40

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts, processes
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.cli import mount_helper
+from qunfs.host import mounts, processes
 from tests.mounting.machine import AS_NOBODY, NOBODY, PATIENCE_S, Machine, own_machine
 from tests.support.programs import eventually, needs_fuse
 

@@ -11,13 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, fuse_checks, mounts, processes
+from qunfs import cluster
 from qunfs.cli import manual
 from qunfs.cli.main import plain_errors
-from qunfs.cli.mount_options import parse_options, typed_options
 from qunfs.cli.outline import outline
 from qunfs.cluster import Cluster, changing, tables
 from qunfs.cluster.file import text_of
+from qunfs.daemons.mount_options import parse_options, typed_options
+from qunfs.host import fuse_checks, mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import QUNFS, qunfs
 

@@ -12,12 +12,12 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs import mounts, processes
 from qunfs.bench.system import System, mount, temporary_replicas
 from qunfs.block_server.supervisor import block_pid
 from qunfs.fuse_client import interrupts
-from qunfs.fuse_client.cheap_lock import CheapLock
+from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.cheap_lock import CheapLock
 from tests.mounting.machine import PATIENCE_S
 from tests.support.programs import needs_fuse, stopped
 

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from qunfs import cluster, mounts, processes
+from qunfs import cluster
+from qunfs.host import mounts, processes
 from tests.apps.mounting import PATIENCE_S, REPOSITORY
 from tests.support.programs import done
 
@@ -85,7 +86,7 @@ class Site:
 
     def start_liar(self) -> None:
         """In the place of the killed replica."""
-        processes.start_and_wait(self.cluster, [LIAR], ["--kind", "wrong-answers"], module="qunfs.bench.malevolent")
+        processes.start_and_wait(self.cluster, [LIAR], ["--kind", "wrong-answers"], module="qunfs.adversary.malevolent")
 
     def until_lied_to(self, work: Callable[[int], object]) -> None:
         """Work until the server has proof of a lie: it takes a while to ask a replica again that was away."""

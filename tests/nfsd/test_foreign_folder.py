@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs import cluster
-from qunfs.cli import nfs_process
-from qunfs.fuse_client.belonging import open_folder
+from qunfs.daemons import nfs_process
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.belonging import open_folder
 
 
 @pytest.mark.parametrize("standby", [False, True])

@@ -22,7 +22,7 @@ MOUNT_VALUES = {
     float: ["=0", "=0.5", "=86400"],
     str: ["=9100", "=[::1]:9100"],
 }
-MOUNT_DEFAULTS = {"timeo": "qunfs.cli.mount_options:TIMEO", "cache_mb": "qunfs.blocks.cache:DISK_BYTES"}
+MOUNT_DEFAULTS = {"timeo": "qunfs.daemons.mount_options:TIMEO", "cache_mb": "qunfs.blocks.cache:DISK_BYTES"}
 MOUNT_WORDS = (
     "rw exec atime hard defaults default_permissions _netdev nofail comment=a silent loud x-systemd.automount auto "
     "noauto user users nouser owner group suid nosuid dev nodev diratime nodiratime relatime norelatime strictatime "
@@ -117,7 +117,7 @@ def _of_argparse(module):
 
 
 def _mount_options(scripts):
-    request, refusal = import_module("qunfs.cli.mount_request"), resolve_name("qunfs.protocol.errors:LocalError")
+    request, refusal = import_module("qunfs.daemons.mount_request"), resolve_name("qunfs.protocol.errors:LocalError")
     words = [name + value for name, kind in request.OPTION_TYPES.items() for value in MOUNT_VALUES[kind]]
     for word in (*words, *MOUNT_WORDS.split()):
         try:

@@ -6,7 +6,7 @@ from random import Random
 
 os.environ["QUNFS_PURE"] = "1"  # compiled code has no functions to exchange
 
-from qunfs.cli.serve_process import be_replica, read_back
+from qunfs.daemons.serve_process import be_replica, read_back
 from qunfs.server.registers import RegisterService
 from tests.registers.liars import Liars
 

@@ -9,11 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.cluster.changing import add_client, remove_client, rotate_client
 from qunfs.cluster.signatures import Signatures
 from qunfs.driver.registers import open_registers
+from qunfs.host import processes
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.store.interface import MemoryRows

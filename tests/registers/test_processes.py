@@ -10,11 +10,12 @@ from random import Random
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.counter_client import FIRST_COUNTER, increment_of
 from qunfs.bench.system import temporary_replicas
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import Unsettled, open_registers
+from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.limits import VALUE_BYTES_MAX

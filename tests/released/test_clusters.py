@@ -14,8 +14,8 @@ import trio
 
 from qunfs import cluster
 from qunfs.driver.registers import open_registers
-from qunfs.fuse_client.journal import JournalFile
 from qunfs.registers import variants
+from qunfs.vfs.journal import JournalFile
 from tests.released.looking import behind, nfs_server, tree
 from tests.support.programs import PATIENCE_S, QUNFS, done, needs_fuse
 

@@ -1,4 +1,4 @@
-"""A run in which mounts hold delegations, and now and then work in each other's directories (docs/internals/testing.md)."""
+"""A run in which mounts hold delegations, and now and then work in each other's directories (testing.md)."""
 
 from collections.abc import Sequence
 from dataclasses import replace

@@ -13,7 +13,7 @@ from multiprocessing import get_context, parent_process
 from types import TracebackType
 from typing import Final, Self
 
-from qunfs.garbage_collection import collect_rarely
+from qunfs.base.garbage_collection import collect_rarely
 from tests.simulation.burials import with_burials
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld

@@ -8,8 +8,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster, mounts, processes
+from qunfs import cluster
 from qunfs.cluster import Cluster
+from qunfs.host import mounts, processes
 from tests.support.programs import done
 
 ASYNC = ("--durability", "async")

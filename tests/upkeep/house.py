@@ -12,7 +12,7 @@ from typing import Any
 import trio
 from typer.testing import CliRunner
 
-from qunfs.bench.lying_blocks import lying
+from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.draft import Draft, Version
@@ -22,11 +22,11 @@ from qunfs.cli.contents_work import surveying
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.survey import Survey
 

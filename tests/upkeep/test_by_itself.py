@@ -11,12 +11,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs import cluster, processes, whereabouts
-from qunfs.cli import upkeep_beside, upkeep_run
+from qunfs import cluster
+from qunfs.admin import upkeep_beside
 from qunfs.cluster import Cluster
 from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
+from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
+from qunfs.host import processes, whereabouts
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect

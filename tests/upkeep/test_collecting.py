@@ -9,12 +9,12 @@ from qunfs.blocks.draft import Version
 from qunfs.blocks.vault import Batch
 from qunfs.cli.contents import SAFE_GRACE_S
 from qunfs.driver.client import QuClient
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.contents import FRESH_NS
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import holders
 from qunfs.upkeep.survey import Survey
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total

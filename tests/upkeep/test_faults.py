@@ -18,14 +18,14 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.cluster import Cluster, load
 from qunfs.cluster.file import text_of
 from qunfs.driver.client import QuClient
-from qunfs.fsck.census import Census
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.protocol.model.messages import RollReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
+from qunfs.scan.census import Census
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.holders import PATIENCE_S, Holders
 from tests.blocks.small_disk import run_on_a_small_disk
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
+from qunfs import cluster
 from qunfs.bench.system import temporary_directory
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.placing import preference
 from qunfs.cluster import Cluster, bundling
+from qunfs.host import processes
 from tests.support.programs import QUNFS, eventually
 from tests.upkeep.house import House, User, total
 

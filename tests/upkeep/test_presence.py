@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 import trio
 
-from qunfs.cli.client_process import keep_record
+from qunfs.daemons.client_process import keep_record
 from qunfs.driver.registers import open_registers
-from qunfs.mounts import MountRecord
+from qunfs.host.mounts import MountRecord
 from qunfs.upkeep import notices, presence
 from tests.upkeep.house import House, User
 

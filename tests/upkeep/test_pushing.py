@@ -9,14 +9,14 @@ import pytest
 import trio
 
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.fsck.walk import SUPERUSER
-from qunfs.fuse_client.contents import ContentStore, mark, mark_cut, unmark
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import pushing
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.survey import Survey
+from qunfs.vfs.contents import ContentStore, mark, mark_cut, unmark
 from tests.upkeep.house import House, User
 
 DATA = os.urandom(3 * BLOCK_BYTES + 7)

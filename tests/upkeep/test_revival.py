@@ -5,10 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.fsck import census
-from qunfs.fsck.histories import histories_of, is_at_rest
-from qunfs.fsck.lagging import settle
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, TOPOLOGY
@@ -17,6 +13,10 @@ from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind
 from qunfs.protocol.model.messages import Listed, Reply, RollReply
 from qunfs.protocol.model.packing import pack
+from qunfs.scan import census
+from qunfs.scan.histories import histories_of, is_at_rest
+from qunfs.scan.lagging import settle
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import survey
 from tests.fsck.yard import Yard
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.cli.upkeep_health import complaints, jobs_on
+from qunfs.admin.upkeep_health import complaints, jobs_on
 from qunfs.cluster.times import parse_times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import Record

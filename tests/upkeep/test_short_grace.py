@@ -13,13 +13,13 @@ import pytest
 from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import FILE_NAME, Cluster, Times
 from qunfs.cluster.file import text_of
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.contents import COMMIT, FRESH_NS
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.scrubbing import Scrub
 from tests.support.programs import eventually
 from tests.upkeep.house import DATA, House, User, deleted

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
-from qunfs.cli import asking, health
+from qunfs.admin import asking, health
 from qunfs.cluster import Cluster
 from qunfs.metrics import page
 from qunfs.metrics.replica import ReplicaMetrics

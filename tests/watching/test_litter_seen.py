@@ -4,8 +4,9 @@ import re
 
 import trio
 
-from qunfs import cluster, processes
-from qunfs.cli.asking import with_client
+from qunfs import cluster
+from qunfs.admin.asking import with_client
+from qunfs.host import processes
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from tests.watching.prometheus import address_in, get
 from tests.watching.tools import ASYNC, fits, here, told

@@ -10,14 +10,16 @@ from typing import Any
 import pytest
 import trio
 
-from qunfs import cluster, processes
+from qunfs import cluster
+from qunfs.admin import learners
+from qunfs.admin.asking import ask, with_client
 from qunfs.bench.system import temporary_replicas
-from qunfs.cli import inspect_asking, learners, screen
-from qunfs.cli.asking import ask, with_client
+from qunfs.cli import inspect_asking, screen
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, changing
 from qunfs.driver import base
 from qunfs.driver.client import QuClient
+from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import LocalError
@@ -113,7 +115,7 @@ def test_a_liar_stands_out(six: Cluster, patient: None, kind: str, state: str) -
     mkdir(six, kind.encode())
     honest = told("inspect", six.directory, kind)
     liar = honest["records"][0]["held_by"][0]
-    restart(six, liar, "--kind", kind, module="qunfs.bench.malevolent")
+    restart(six, liar, "--kind", kind, module="qunfs.adversary.malevolent")
     await_all(six)
     seen = told("inspect", six.directory, kind)
     assert [server for server, its in enumerate(states(seen)) if its == state] == [liar]

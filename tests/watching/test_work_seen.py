@@ -17,12 +17,13 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster, processes
-from qunfs.bench.lying_blocks import lying
+from qunfs import cluster
+from qunfs.adversary.lying_blocks import lying
 from qunfs.bench.system import System, mount, temporary_directory, temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.cluster import changing, keys
 from qunfs.cluster.file import text_of
+from qunfs.host import processes
 from qunfs.metrics.address import parse
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import QUNFS, eventually, needs_fuse, stopped

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from qunfs import processes
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
+from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
 
 ROOT = Path(__file__).parents[2]

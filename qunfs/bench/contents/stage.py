@@ -8,12 +8,12 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
-from qunfs import mounts
 from qunfs.bench.contents import files
 from qunfs.bench.measuring.document import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.measuring.processor import cpu_s, foreign, moment
 from qunfs.bench.measuring.rounds import set_ratio
 from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount, processes_of, temporary_system
+from qunfs.host import mounts
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
-from qunfs import mounts
 from qunfs.bench.contents import files
 from qunfs.bench.contents.stage import Stage
 from qunfs.bench.measuring.document import Figures, per, significant
 from qunfs.bench.measuring.latencies import summary
 from qunfs.bench.measuring.processor import rss_bytes
+from qunfs.host import mounts
 
 _PAUSE_S: Final = 0.002
 """Between getattrs.  Without it they would slow the writer, and most would fall into its quiet moments."""

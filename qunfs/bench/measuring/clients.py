@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from qunfs.bench.measuring.closed_loop import STUCK_S, Report, Schedule
 from qunfs.bench.measuring.latencies import unpacked
-from qunfs.processes import tail_of
+from qunfs.host.processes import tail_of
 from qunfs.protocol.model.errors import LocalError
 
 READY_SECONDS_MAX: Final = 120.0

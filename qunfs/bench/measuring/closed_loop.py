@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.base.exception_groups import main_error
 from qunfs.bench.measuring.latencies import packed
-from qunfs.exception_groups import main_error
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000

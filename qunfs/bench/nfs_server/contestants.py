@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from qunfs.bench.mounted import mounted_with, passed_through
 from qunfs.bench.nfs_server.over_nfs import Address
 from qunfs.bench.system import STOP_SECONDS_MAX, System
-from qunfs.processes import POLL_SECONDS, send_signal, tail_of
+from qunfs.host.processes import POLL_SECONDS, send_signal, tail_of
 from qunfs.protocol.model.errors import LocalError
 
 START_SECONDS_MAX: Final = 120.0

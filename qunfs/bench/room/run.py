@@ -5,7 +5,6 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import processes
 from qunfs.bench.counter import Tell, configuration
 from qunfs.bench.measuring.document import Figures, record, significant
 from qunfs.bench.measuring.processor import PAGE_BYTES, rss_bytes
@@ -15,6 +14,7 @@ from qunfs.bench.replicas import Replicas
 from qunfs.bench.room.files import LOOPS, Files
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 TIMES: Final = Times(rest_after_s=5, bury_after_s=1)

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs import mounts
 from qunfs.bench.measuring.document import Figures, per, significant
 from qunfs.bench.measuring.latencies import summary
 from qunfs.bench.measuring.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
@@ -14,6 +13,7 @@ from qunfs.bench.measuring.runs import Servers
 from qunfs.bench.soak.yardstick import Yardstick
 from qunfs.bench.system import System, processes_of
 from qunfs.block_server.supervisor import block_pid
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 
 REPLICA: Final = "replica"

@@ -52,7 +52,7 @@ def creates(
     from qunfs.bench.mounted import try_options, variants_of
     from qunfs.bench.replicas import observed
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.fuse_checks import require_fuse
+    from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
     require_fuse()

@@ -54,7 +54,7 @@ def nfs_server(
     from qunfs.bench.nfs_server.turns import GANESHA, VARIANTS, Comparison
     from qunfs.bench.replicas import observed
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.fuse_checks import require_fuse
+    from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)
     require_fuse()

@@ -35,7 +35,7 @@ def room(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs import garbage_collection
+    from qunfs.base import garbage_collection
     from qunfs.bench.measuring.document import document
     from qunfs.bench.replicas import observed
     from qunfs.bench.room.files import holding_client

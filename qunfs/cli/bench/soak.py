@@ -47,13 +47,13 @@ def soak(
 
     Exit codes: 0 measured and the files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
+    from qunfs.admin import upkeep_beside
     from qunfs.bench.measuring.document import document
     from qunfs.bench.replicas import observed
     from qunfs.bench.soak.run import Soak, shortened
     from qunfs.bench.system import Interrupted, interruptible, mount, temporary_replicas
-    from qunfs.cli import upkeep_beside
     from qunfs.cluster.times import parse_times
-    from qunfs.fuse_checks import require_fuse
+    from qunfs.host.fuse_checks import require_fuse
 
     chosen = shortened(minutes * 60) if times is None else parse_times(times)
     require_fuse()

@@ -58,7 +58,7 @@ def work(
     from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
     from qunfs.bench.work import turns
     from qunfs.bench.work.steps import Job
-    from qunfs.fuse_checks import require_fuse
+    from qunfs.host.fuse_checks import require_fuse
 
     names = _names(steps)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")

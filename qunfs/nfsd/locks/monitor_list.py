@@ -6,9 +6,9 @@ import time
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import replace
 from qunfs.nfsd.locks.table import Host, Quota
-from qunfs.paths import read_small, sync_directory
 from qunfs.protocol.model.errors import LocalError
 
 FILE_NAME: Final = "lock-clients.json"

@@ -1,4 +1,4 @@
-"""Objects removed long ago: how a client finds out, and answers for them (docs/internals/protocol.md, "Dead objects")."""
+"""Objects removed long ago: how a client finds out, and answers for them (protocol.md, "Dead objects")."""
 
 from collections.abc import Generator, Iterator, Sequence
 from typing import Any, Final

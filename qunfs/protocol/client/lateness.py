@@ -1,4 +1,4 @@
-"""How much waiting each server may cause before a client goes elsewhere (docs/internals/protocol.md, "How long to wait").
+"""How much waiting each server may cause before a client goes elsewhere (protocol.md, "How long to wait").
 
 Changing the quorum is dear: the server that steps in fetches every object that it is asked about, and later the other
 one does.  So a pause now and then, as for a checkpoint, is better waited out.

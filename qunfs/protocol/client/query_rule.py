@@ -1,4 +1,4 @@
-"""When a query's answers count (docs/internals/protocol.md, "The query rule"; paper section 3.5, optimistic query execution).
+"""When a query's answers count (protocol.md, "The query rule"; paper section 3.5, optimistic query execution).
 
 An answer counts when, in some quorum V of fresh replies, its version c is proven and held by more servers than can lie,
 and no later version can have been established: for every later non-barrier record d, the servers of V with d and those

@@ -2,7 +2,7 @@
 
 Figure 3: ``classify`` (700-712), ``order`` (800), ``latest_candidate`` (1200-1206) and ``s_setup`` (1100-1118). The
 paper's classification by deduction (section 3.7) is replaced by *proof*: a record is proven when a quorum of histories
-holds it.  Its version is also proven when it is the base of more histories than can lie.  See docs/internals/protocol.md.
+holds it.  Its version is also proven when it is the base of more histories than can lie.  See protocol.md.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""Who may ask a replica for what: rights, credentials, client clocks and rates (docs/internals/protocol.md, "Smaller rules").
+"""Who may ask a replica for what: rights, credentials, client clocks and rates (protocol.md, "Smaller rules").
 
 Admission accepts or refuses and never alters a request: replicas that altered differently would diverge.
 """

@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from qunfs import mounts
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.system import processes_of
 from qunfs.bench.work.steps import NAMES
+from qunfs.host import mounts
 from tests.support.programs import needs_fuse
 
 PATIENCE_S = 300.0

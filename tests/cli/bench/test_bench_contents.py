@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts
 from qunfs.bench import report
 from qunfs.bench.contents import files, plain
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.system import processes_of
+from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 

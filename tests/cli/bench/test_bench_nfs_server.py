@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import mounts
 from qunfs.bench.measuring.document import complaints
 from qunfs.bench.nfs_server import contestants
 from qunfs.bench.system import processes_of
 from qunfs.cli import main as program
-from qunfs.processes import arguments_of
+from qunfs.host import mounts
+from qunfs.host.processes import arguments_of
 from tests.nfsd import guest_image
 from tests.support.programs import needs_fuse
 

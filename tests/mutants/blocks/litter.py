@@ -2,14 +2,14 @@
 
 from collections import Counter
 
-from qunfs.fsck import census, histories, lagging, walk
-from qunfs.fsck.census import Census
-from qunfs.fsck.litter import Litter
-from qunfs.fsck.walk import SUPERUSER
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.replica import full_disk
+from qunfs.scan import census, histories, lagging, walk
+from qunfs.scan.census import Census
+from qunfs.scan.litter import Litter
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.survey import Survey
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap

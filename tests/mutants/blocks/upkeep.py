@@ -1,7 +1,7 @@
 """Broken collectors and pushes.  Their killers need a cluster, so none is quick."""
 
 from qunfs.blocks.client import BlockClient
-from qunfs.fsck.census import Census
+from qunfs.scan.census import Census
 from qunfs.upkeep import collecting, holders, pushing
 from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.inventory import Inventory

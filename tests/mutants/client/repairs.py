@@ -60,7 +60,9 @@ def barriers_again_and_again() -> None:
     returns(repair_plan._Search._copy_view, None)
 
 
-@mutant("a view for each latest record", "docs/internals/protocol.md, few views", f"{PLANS}::test_a_liar_on_top_is_left_out")
+@mutant(
+    "a view for each latest record", "docs/internals/protocol.md, few views", f"{PLANS}::test_a_liar_on_top_is_left_out"
+)
 def one_view_only() -> None:
     """The least suspected servers are shown, whatever they show."""
     returns(Planner._masks_by_latest, ())

@@ -3,8 +3,8 @@
 from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
 from qunfs.delegation import holder
-from qunfs.fuse_client.roots import Roots
 from qunfs.objects import contents
+from qunfs.vfs.roots import Roots
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -72,7 +72,9 @@ def stacks_over_blocks_are_data() -> None:
     wrap(tree.downwards, lambda real, deepest: real(deepest)[:-1])
 
 
-@mutant("a full stack is merged", "docs/guides/contents.md, pieces", f"{PIECES}::test_scattered_bytes_keep_to_the_bounds")
+@mutant(
+    "a full stack is merged", "docs/guides/contents.md, pieces", f"{PIECES}::test_scattered_bytes_keep_to_the_bounds"
+)
 def stacks_grow_for_ever() -> None:
     """Readers refuse the file."""
     wrap(

@@ -41,7 +41,9 @@ def one_acknowledgement_less() -> None:
     wrap(Variant.write_quorum, lambda real, self: max(1, real(self) - 1))
 
 
-@mutant("n-f replies count only after the bound", "docs/reference/api.md, self-timed", f"{SIMULATED}[self-timed-masking]")
+@mutant(
+    "n-f replies count only after the bound", "docs/reference/api.md, self-timed", f"{SIMULATED}[self-timed-masking]"
+)
 def bound_not_awaited() -> None:
     """Liars that reply first are all that a read hears."""
     wrap(Variant.read_quorum, lambda real, self, late: real(self, True))
@@ -124,7 +126,9 @@ def reads_ask_once() -> None:
 
 
 @mutant(
-    "a read ends", "docs/reference/api.md, reading", f"{RULES}::test_a_read_without_witnesses_asks_again_but_not_for_ever"
+    "a read ends",
+    "docs/reference/api.md, reading",
+    f"{RULES}::test_a_read_without_witnesses_asks_again_but_not_for_ever",
 )
 def reads_ask_for_ever() -> None:
     """A writer that crashed stops readers."""
@@ -170,7 +174,9 @@ def last_to_arrive_wins() -> None:
 
 
 @mutant(
-    "what does not verify gives way", "docs/reference/api.md, writing", f"{RULES}::test_a_bad_signature_keeps_no_write_out"
+    "what does not verify gives way",
+    "docs/reference/api.md, writing",
+    f"{RULES}::test_a_bad_signature_keeps_no_write_out",
 )
 def bad_signatures_stay() -> None:
     """One bad record ends a register for good."""
@@ -178,7 +184,9 @@ def bad_signatures_stay() -> None:
 
 
 @mutant(
-    "only OK acknowledges", "docs/reference/api.md, writing", f"{RULES}::test_only_what_is_stored_counts_as_acknowledged"
+    "only OK acknowledges",
+    "docs/reference/api.md, writing",
+    f"{RULES}::test_only_what_is_stored_counts_as_acknowledged",
 )
 def refusals_acknowledge() -> None:
     """A write is complete that too few have stored."""
@@ -300,7 +308,9 @@ def writes_in_any_name() -> None:
 
 
 @mutant(
-    "each client has a quota", "docs/reference/api.md, servers", f"{RULES}::test_a_register_counts_against_its_last_writer"
+    "each client has a quota",
+    "docs/reference/api.md, servers",
+    f"{RULES}::test_a_register_counts_against_its_last_writer",
 )
 def no_quota() -> None:
     """One client fills the disk."""

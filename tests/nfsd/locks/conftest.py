@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.fuse_client.contents import ContentStore
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.exports import Exports, parse_line
@@ -23,6 +22,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.contents import ContentStore
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 from tests.support.local_qu import START_NS, LocalQu

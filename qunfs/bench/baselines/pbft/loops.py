@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from qunfs import cluster, garbage_collection
+from qunfs import cluster
+from qunfs.base import garbage_collection
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.driver import PbftDriver, open_client
 from qunfs.bench.measuring import closed_loop

@@ -7,7 +7,6 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import processes
 from qunfs.bench.baselines.pbft import driver, keys
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.bench.baselines.pbft.loops import Task
@@ -20,6 +19,7 @@ from qunfs.bench.measuring.runs import Timing, loops, undisturbed
 from qunfs.bench.measuring.servers import Counters
 from qunfs.bench.replicas import Replicas, observed
 from qunfs.bench.system import System, temporary_directory
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
 SERVE: Final = "qunfs.bench.baselines.pbft.serve"

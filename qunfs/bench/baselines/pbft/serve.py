@@ -5,10 +5,10 @@ import logging
 import sys
 from pathlib import Path
 
-from qunfs import processes
 from qunfs.bench.baselines.pbft import service
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.cluster import load
+from qunfs.host import processes
 from qunfs.protocol.model.errors import QunfsError
 
 

@@ -6,7 +6,8 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs import garbage_collection, native
+from qunfs import native
+from qunfs.base import garbage_collection
 from qunfs.bench.baselines.pbft import keys
 from qunfs.bench.baselines.pbft.core.messages import TYPE_DESCRIBE, pack_description
 from qunfs.bench.baselines.pbft.core.ordering import Origin, Replica

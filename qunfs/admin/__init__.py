@@ -1,0 +1,1 @@
+"""Administration: how a cluster is, and the safety rules for starting, rebuilding and changing it."""

@@ -1,0 +1,155 @@
+"""Having the replicas do their chores now, and waiting for them; not for ever, for some may lie."""
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import trio
+
+from qunfs.admin.causes import cause_of
+from qunfs.admin.disks import is_full
+from qunfs.admin.learners import figure, is_learning, is_whole
+from qunfs.cli.screen import named
+from qunfs.driver.client import QuClient
+from qunfs.protocol.model.messages import Chore
+from qunfs.protocol.model.quorum import mask_of
+
+BURIAL_PASSES: Final = 3
+"""Replicas close an object in one pass, and hear in the next that a quorum has; in the third, late ones follow."""
+_ASK_EVERY_S: Final = 0.1
+_ANSWER_S: Final = 2.0
+_PATIENCE_S_MIN: Final = 5.0
+"""More than a replica's pause between two rewrites."""
+_STILL_AT_IT: Final = "takes longer than --wait allows, and goes on by itself"
+
+Told = Mapping[str, Any]
+
+
+class _Left(Exception):
+    """Why a replica is not waited for any more."""
+
+
+class Chores:
+    """One run through all chores.  A replica that fails at one is left out of the rest."""
+
+    def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:
+        self._core, self._wait_s, self._show = core, max(wait_s, _PATIENCE_S_MIN), show
+        self.left: dict[int, str] = {}
+        """By replica, why it has not done everything."""
+        self.told: list[dict[str, Any] | None] = [None] * core.cluster.n
+        """What each has said last."""
+
+    async def look(self) -> None:
+        """Ask all how they are."""
+
+        async def one(server: int) -> None:
+            self.told[server] = await self._core.server_status(server, _ANSWER_S) or self.told[server]
+            if self.told[server] is None:
+                self.left.setdefault(server, self._silence(server))
+
+        async with trio.open_nursery() as nursery:
+            for server in range(len(self.told)):
+                if self.told[server] is not None or server not in self.left:
+                    nursery.start_soon(one, server)
+
+    async def bury(self) -> None:
+        """Have all bury what may be buried."""
+        for number in range(1, BURIAL_PASSES + 1):
+            await self._together(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
+            if not any(figure(self.told[server] or {}, "dead_objects") for server in self._taking_part()):
+                return
+
+    async def rest(self) -> None:
+        """Have all put to rest what is not being changed."""
+        await self._together(Chore.REST, "putting objects to rest")
+
+    async def rewrite(self) -> None:
+        """Have one after the other rewrite its database."""
+        for server in self._taking_part():
+            with trio.move_on_after(self._wait_s) as patience:
+                await self._rewrite(server, patience)
+            if patience.cancelled_caught:
+                self.left[server] = _STILL_AT_IT
+
+    async def _rewrite(self, server: int, patience: trio.CancelScope) -> None:
+        reached = -1
+
+        def on_told(told: Told) -> None:
+            nonlocal reached
+            percent = min(100, int(figure(told, "rewriting")))
+            if percent > reached:
+                reached, patience.deadline = percent, trio.current_time() + self._wait_s
+            self._show(f"replica {server} rewrites its database: {reached}%")
+
+        await self._follow(server, Chore.REWRITE, on_told)
+
+    async def _together(self, chore: Chore, doing: str) -> None:
+        """When only as many are at it as may lie, they get as long again as it has taken, and the wait."""
+        busy, began = set(self._taking_part()), trio.current_time()
+
+        def on_told(_: Told) -> None:
+            self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
+            if nursery.cancel_scope.deadline == math.inf and not quorums.exceeds_malevolent(mask_of(list(busy))):
+                nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
+
+        async def one(server: int) -> None:
+            await self._follow(server, chore, on_told)
+            busy.remove(server)
+
+        quorums = self._core.cluster.quorums
+        async with trio.open_nursery() as nursery:
+            for server in sorted(busy):
+                nursery.start_soon(one, server)
+        self.left.update(dict.fromkeys(busy, _STILL_AT_IT))
+
+    async def _follow(self, server: int, chore: Chore, on_told: Callable[[Told], None]) -> None:
+        """Ask for a chore; this returns when it is done, or the replica is left out."""
+        try:
+            first = told = await self._begin(server, chore)
+            while not _is_done(chore, first, told):
+                _require_able(chore, told)
+                on_told(told)
+                await trio.sleep(_ASK_EVERY_S)
+                before, told = told, await self._ask(server, Chore.NONE)
+                if figure(told, "uptime_s") < figure(before, "uptime_s"):
+                    raise _Left("has started again meanwhile")
+            if chore is Chore.REWRITE and figure(told, "rewrites") <= figure(first, "rewrites"):
+                raise _Left(f"has not rewritten its database: {str(told.get('rewrite_failure'))[:400]}")
+        except _Left as why:
+            self.left[server] = str(why)
+
+    async def _begin(self, server: int, chore: Chore) -> Told:
+        until = trio.current_time() + _PATIENCE_S_MIN / 2
+        while (told := await self._ask(server, chore)).get("chore") != chore:
+            if trio.current_time() > until:
+                raise _Left("does not heed this client; see that it has the newest cluster.toml")
+            await trio.sleep(_ASK_EVERY_S)
+        return told
+
+    async def _ask(self, server: int, chore: Chore) -> Told:
+        until = trio.current_time() + self._wait_s / 2
+        while (told := await self._core.server_status(server, _ANSWER_S, chore)) is None:
+            if server in self._core.why_unreached() or trio.current_time() > until:
+                raise _Left(self._silence(server))
+        self.told[server] = told
+        return told
+
+    def _taking_part(self) -> list[int]:
+        return [server for server in range(len(self.told)) if server not in self.left]
+
+    def _silence(self, server: int) -> str:
+        return f"does not answer ({cause_of(self._core.why_unreached().get(server))})"
+
+
+def _is_done(chore: Chore, first: Told, told: Told) -> bool:
+    if chore is Chore.BURY:
+        return figure(told, "burial_passes") > figure(first, "burial_passes")
+    return not told.get("sweep_hurried") if chore is Chore.REST else "rewriting" not in told
+
+
+def _require_able(chore: Chore, told: Told) -> None:
+    """Raises _Left for a replica that puts its chores off."""
+    if not is_whole(told):
+        raise _Left("is rebuilding" if is_learning(told) else "is starting")
+    if told.get("room") == "none" if chore is Chore.BURY else is_full(told):  # burial frees pages within the file
+        raise _Left("has no room on its disk to work with; free some space there")

@@ -1,0 +1,152 @@
+"""``qunfs status --check``: one verdict, with the exit codes of monitoring plug-ins."""
+
+import json
+import os
+import traceback
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import IntEnum
+from pathlib import Path
+from typing import NamedTuple
+
+import trio
+
+from qunfs import cluster
+from qunfs.admin import links, upkeep_health
+from qunfs.admin.asking import ask_all
+from qunfs.admin.disks import is_full
+from qunfs.admin.learners import STARTING, is_learning, is_starting
+from qunfs.admin.older import forked, newest, version_of
+from qunfs.admin.probing import probe_blocks, probe_names
+from qunfs.admin.suspects import suspects
+from qunfs.base.exception_groups import main_error
+from qunfs.base.system_errors import is_expected
+from qunfs.blocks.placing import copies
+from qunfs.cli.output import counted, in_words
+from qunfs.cli.replica_rows import Row, replica_rows
+from qunfs.cli.screen import plain
+from qunfs.cluster import Client, Cluster
+from qunfs.driver.client import open_client
+from qunfs.driver.registers import open_registers
+from qunfs.host import mounts
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.upkeep import records
+from qunfs.upkeep.schedule import Record
+
+
+class Health(IntEnum):
+    """The exit code."""
+
+    HEALTHY = 0
+    DEGRADED = 1
+    DOWN = 2
+    UNKNOWN = 3
+
+
+class Verdict(NamedTuple):
+    """What a check has found."""
+
+    health: Health
+    summary: str
+    problems: tuple[str, ...] = ()
+
+
+def check(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
+    """Print the verdict; the exit code."""
+    try:
+        loaded = cluster.load(directory)
+        health, summary, problems = trio.run(_Check(loaded, loaded.client(client), seconds).run)
+    except Exception as error:  # even a bug must not end with 1, which says that the cluster works
+        health, summary, problems = Verdict(Health.UNKNOWN, _why_unknown(main_error(error)))
+    told = json.dumps({"health": health.name.lower(), "summary": summary, "problems": problems}, indent=2)
+    try:
+        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *problems])), flush=True)
+    except OSError:  # nor must a closed pipe, now or when the program ends
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    return health.value
+
+
+def _why_unknown(error: BaseException) -> str:
+    if not is_expected(error):
+        traceback.print_exception(error)
+    return in_words(error)
+
+
+class _Check:
+    """Asks, reads and writes all at once, so that the time-outs do not add up."""
+
+    def __init__(self, loaded: Cluster, client: Client, seconds: float) -> None:
+        if client.rights != "rw":
+            raise LocalError(f"{client.name} may only read: check with a --client that may write")
+        self._loaded, self._client, self._seconds = loaded, client, seconds
+        self._failure: str | None = None
+        self._block_faults: dict[int, str] = {}
+        self._upkeep: dict[str, Record] = {}
+
+    async def run(self) -> Verdict:
+        async with trio.open_nursery() as nursery:
+            if self._loaded.replicates_contents:
+                nursery.start_soon(self._try_blocks)
+                nursery.start_soon(self._read_upkeep)
+            rows, liars = await self._try_replicas()
+        problems = tuple(self._problems(rows, liars))
+        if failure := self._failure or self._what_cannot_be_written(rows):
+            return Verdict(Health.DOWN, failure, problems)
+        if problems:
+            return Verdict(Health.DEGRADED, f"reads and writes work; {counted(len(problems), 'problem')}", problems)
+        blocks = f" and {counted(self._loaded.n, 'block server')}" if self._loaded.replicates_contents else ""
+        return Verdict(Health.HEALTHY, f"reads and writes work, with {counted(self._loaded.n, 'replica')}{blocks}")
+
+    async def _try_blocks(self) -> None:
+        self._block_faults = await probe_blocks(self._loaded, self._client, self._seconds)
+
+    async def _read_upkeep(self) -> None:
+        """Whatever keeps this from being read shows as another problem."""
+        async with open_registers(self._loaded, client=self._client.name) as registers:
+            with trio.move_on_after(self._seconds), suppress(QunfsError):
+                for job in upkeep_health.jobs_on(self._loaded):
+                    self._upkeep[job] = await records.current(registers, job, self._client.name)
+
+    async def _try_replicas(self) -> tuple[list[Row], set[int]]:
+        """How the replicas are, and which are proven to lie."""
+
+        async def probe() -> None:
+            self._failure = await probe_names(core, self._client, self._seconds)
+
+        async with open_client(self._loaded, self._client.name, REGISTRY) as core, trio.open_nursery() as nursery:
+            nursery.start_soon(probe)
+            rows = replica_rows(self._loaded, await ask_all(core, self._seconds), core.why_unreached())
+        known = suspects(self._loaded, mounts.records(self._loaded), rows)
+        seen = {finding.server for finding in core.findings() if finding.proof}
+        return rows, seen | {suspect["server"] for suspect in known if suspect["proof"]}
+
+    def _what_cannot_be_written(self, rows: list[Row]) -> str | None:
+        quorums, working = self._loaded.quorums, self._loaded.n - len(self._block_faults)
+        with_room = [row["server"] for row in rows if row["state"] == "running" and not is_full(row)]
+        if any(map(is_full, rows)) and quorums.lacking(mask_of(with_room)):
+            return "nothing new can be made: too few replicas have room"
+        if self._block_faults and working < copies(quorums):
+            return f"a block was stored by {counted(working, 'block server')}, and needs {copies(quorums)}"
+        return None
+
+    def _problems(self, rows: list[Row], liars: set[int]) -> Iterator[str]:
+        latest, forks = newest(self._loaded, rows), forked(self._loaded, rows)
+        for row in rows:
+            faults = {
+                row["cause"]: row["cause"],
+                "is learning its data from the others": is_learning(row),
+                STARTING: is_starting(row),
+                "serves, but too few others have noted how recent its data is": links.is_unnoted(row),
+                "disk full": is_full(row),
+                "has damaged data": row.get("damaged_objects"),
+                "goes by an older cluster.toml": (version_of(row) or latest) < latest,
+                "goes by a fork of this machine's cluster.toml": row["server"] in forks,
+            }
+            yield from (f"replica {row['server']}: {text}" for text, is_so in faults.items() if is_so)
+        yield from links.complaints(rows)
+        yield from (f"block server {server}: {fault}" for server, fault in self._block_faults.items())
+        yield from (f"server {server}: proven to lie" for server in sorted(liars))
+        up_s = sorted(row.get("uptime_s") or 0 for row in rows)[len(rows) // 2]
+        yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s)

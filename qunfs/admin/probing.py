@@ -1,0 +1,80 @@
+"""A real read and write that leave nothing behind that grows."""
+
+import errno
+import os
+from typing import Final
+
+import msgpack
+import trio
+
+from qunfs.admin.asking import credentials_of
+from qunfs.admin.causes import cause_of
+from qunfs.block_server.answering import is_keeper
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
+from qunfs.cluster import Client, Cluster
+from qunfs.driver.client import QuClient
+from qunfs.nfs.calls import parse_answer, query_call
+from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT
+from qunfs.protocol.model.errors import LocalError, NoRoom
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+
+COUNTER: Final = RESERVED_MAX
+"""The one object that all checks write.  A file would not do: a removed one leaves its history."""
+_BLOCK: Final = b"qunfs status --check"
+
+
+async def probe_names(core: QuClient, client: Client, seconds: float) -> str | None:
+    """Read the root, count the counter up and read it back; what went wrong.  Raises OperationRefused."""
+    who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
+    step = "read"
+    with trio.move_on_after(seconds):
+        (root,) = await core.query(query_call(who, "attr.getattr", ROOT))
+        if not parse_answer(root.value).ok:
+            return "there is no root directory; is a dump being loaded?"
+        step = "write"
+        try:
+            written = await core.update(Call("counter.increment", counter, NO_ARGUMENT, who, COUNTER, everyone=True))
+        except NoRoom:
+            return "a write was refused: the disks are full"
+        (read,) = await core.query(Call("counter.fetch", counter, NO_ARGUMENT, who))
+        return None if msgpack.unpackb(read.value) >= msgpack.unpackb(written) else "a write was not read back"
+    return f"a {step} did not finish in {seconds:g} s"
+
+
+async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[int, str]:
+    """Write and read a block at each block server; what went wrong, by server.  Raises LocalError."""
+    blocks = BlockClient(loaded, client.name)
+    faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
+    over_quota = []
+
+    async def probe(server: int) -> None:
+        with trio.move_on_after(seconds):
+            try:
+                faults[server] = await _probe_server(blocks, server, is_keeper(client))
+            except OSError as error:
+                is_silent = error.errno == errno.EHOSTUNREACH
+                faults[server] = cause_of(blocks.why_unreached().get(server)) if is_silent else str(error.strerror)
+                if error.errno == errno.EDQUOT:
+                    over_quota.append(server)
+
+    async with blocks.running(), trio.open_nursery() as nursery:
+        for server in range(loaded.n):
+            nursery.start_soon(probe, server)
+    if len(over_quota) > loaded.b:
+        raise LocalError(f"the quota of {client.name} is used up: check with another --client")
+    return {server: fault for server, fault in faults.items() if fault}
+
+
+async def _probe_server(blocks: BlockClient, server: int, may_delete: bool) -> str | None:
+    """A client that may not delete its block sends the same one each time."""
+    if (await blocks.usage(server)).free < SEALED_BYTES_MAX:
+        return "disk full"
+    block = _BLOCK + (os.urandom(16) if may_delete else b"")
+    name = name_of(block)
+    await blocks.put_to(server, {name: block})
+    (back,) = await blocks.get_from(server, [name])
+    if may_delete:
+        await blocks.condemn(server, [name], (await blocks.usage(server)).now_ns + 1)
+        await blocks.delete(server, [name], (await blocks.usage(server)).now_ns + 1)
+    return "did not return the block that it took" if back is None else None

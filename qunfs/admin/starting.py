@@ -1,0 +1,72 @@
+"""Starting this machine's replicas, with the checks that commands and programs share."""
+
+import shlex
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from qunfs.base.paths import is_root_visiting
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+
+
+def of_this_machine(loaded: "Cluster") -> tuple[list[int], list[int]]:
+    """Its replicas, and those of them that run.  Raises LocalError when it has none."""
+    from qunfs.host import processes
+
+    running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
+    here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
+    if not here:
+        raise LocalError(
+            f"{loaded.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "
+            "up on the machines that have them; if the keys are here and the address is not, give --listen"
+        )
+    return here, running
+
+
+def start(
+    loaded: "Cluster", servers: Sequence[int], arguments: Sequence[str], on_listening: Callable[[int], None]
+) -> list[int]:
+    """Start replicas of this machine; those that have lost their data, and begin anew.
+
+    These come last, when the others can say whether there is one that should not begin yet.  Raises LocalError.
+    """
+    from qunfs.admin import units
+    from qunfs.admin.learners import has_data, that_lost_data
+    from qunfs.host import processes
+
+    def launch(some: Sequence[int]) -> None:
+        if units.are_installed(loaded):
+            units.start(some)
+            return
+        if some and is_root_visiting(loaded.directory):
+            say(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
+        processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
+
+    empty = [server for server in servers if not has_data(loaded, server)]
+    others = [server for server in servers if server not in empty]
+    launch(others)
+    lost: list[int] = []
+    if len(empty) < loaded.n and empty and loaded.client_directory(loaded.client().name).is_dir():
+        lost = that_lost_data(loaded, empty)
+    launch(empty)
+    return lost
+
+
+def start_upkeep(loaded: "Cluster", metrics: str | None = None) -> None:
+    """Have gc and scrub run beside this machine's replicas, or say why they will not."""
+    from qunfs.admin import upkeep_beside
+
+    if (hindrance := upkeep_beside.start(loaded, metrics)) is not None:
+        say(hindrance)
+
+
+def has_lost_data(directory: Path, server: int) -> str:
+    """What to say of a replica that :func:`start` returns."""
+    return (
+        f"server {server} has no data any more and learns it from the others; do not stop another one before: "
+        f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
+    )

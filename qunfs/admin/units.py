@@ -1,0 +1,72 @@
+"""Servers that have a unit are started and stopped by systemd.
+
+Beside its unit a server would run as another user, without its sandbox and options.  And systemd would start one that
+has failed again while its data is being moved.
+"""
+
+import os
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from qunfs.cli.output import say
+from qunfs.cluster import Cluster
+from qunfs.host import processes
+from qunfs.protocol.model.errors import LocalError
+
+_UNIT: Final = Path("/etc/systemd/system/qunfs-server@.service")
+_UPKEEP: Final = _UNIT.with_name("qunfs-upkeep.service")
+_BOOTED: Final = Path("/run/systemd/system")
+"""There while systemd runs the machine (sd_booted(3))."""
+
+
+def are_installed(cluster: Cluster) -> bool:
+    """Whether systemd has the unit that "qunfs deploy" writes, for this very directory."""
+    try:
+        return _BOOTED.is_dir() and os.fsencode(f' serve "{cluster.directory.resolve()}" ') in _UNIT.read_bytes()
+    except OSError:
+        return False
+
+
+def start(servers: Sequence[int]) -> None:
+    """Returns when they listen.  Raises LocalError."""
+    if servers:
+        say(f"systemd starts {' '.join(_names(servers))}; only the SERVE_OPTIONS in /etc/default/qunfs apply")
+        _systemctl("start", _names(servers))
+
+
+def stop(cluster: Cluster, servers: Sequence[int]) -> dict[int, bool]:
+    """Like :func:`qunfs.host.processes.stop`, with or without units."""
+    running = []
+    if are_installed(cluster):
+        running = [server for server in servers if processes.replica_pid(cluster, server) is not None]
+        _systemctl("stop", _names(servers))
+    return dict.fromkeys(running, False) | processes.stop(cluster, servers)
+
+
+def start_upkeep() -> str | None:
+    """What to do if it has no unit.  Raises LocalError."""
+    if not _UPKEEP.exists():
+        return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {_UNIT.parent} --force"
+    _systemctl("start", [_UPKEEP.stem])
+    return None
+
+
+def stop_upkeep(cluster: Cluster) -> None:
+    """If it has a unit.  Raises LocalError."""
+    if are_installed(cluster) and _UPKEEP.exists():
+        _systemctl("stop", [_UPKEEP.stem])
+
+
+def _names(servers: Sequence[int]) -> list[str]:
+    return [f"qunfs-server@{server}" for server in servers]
+
+
+def _systemctl(verb: str, names: Sequence[str]) -> None:
+    command = ["systemctl", verb, *names]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace", check=False)
+    if done.returncode != 0:
+        why = done.stderr.strip().partition("\n")[0].removesuffix(".") or "it failed"
+        remedy = "see: journalctl -u 'qunfs-*'" if os.geteuid() == 0 else "run this as root"
+        raise LocalError(f"systemctl {verb}: {why}; {remedy}")

@@ -1,0 +1,99 @@
+"""A block server that lies: ``python -m qunfs.adversary.lying_blocks DIR --server I --kind wrong``.
+
+It ends the honest one and takes its store.  The replica starts another, which waits until the liar has ended.
+"""
+
+import argparse
+import contextlib
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from qunfs.block_server import process
+from qunfs.block_server.answering import Answer, Answerer
+from qunfs.block_server.store import BlockStore
+from qunfs.block_server.supervisor import block_pid
+from qunfs.blocks.messages import GET, PUT, Request, Status
+from qunfs.cluster import Client, Cluster, load
+from qunfs.host import processes
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem
+
+KINDS: Final = {
+    "wrong": "changes a byte of each block",
+    "old": "serves another block that it has seen before",
+    "none": "acknowledges puts, keeps nothing and serves nothing",
+    "silent": "never answers",
+    "slow": "takes a tenth of a second for each request",
+    "full": "says that it has no room",
+}
+
+
+class Liar(Answerer):
+    """Lies in one of the KINDS."""
+
+    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem) -> None:
+        super().__init__(store, quorums)
+        self._kind, self._last = kind, b""
+
+    def answer(self, client: Client, request: Request) -> Answer | None:
+        """What it says."""
+        if self._kind == "silent":
+            return None
+        if self._kind == "slow":
+            time.sleep(0.1)
+        if request.kind == PUT and self._kind in ("none", "full"):
+            return Status.OK if self._kind == "none" else Status.FULL, b""
+        honest = super().answer(client, request)
+        return self._served(honest) if honest is not None and request.kind == GET else honest
+
+    def _served(self, honest: Answer) -> Answer:
+        old, self._last = self._last, honest[1]
+        match self._kind:
+            case "wrong":
+                return Status.OK, bytes(byte ^ 1 for byte in self._last[:1]) + self._last[1:]
+            case "old":
+                return Status.OK, old
+            case "none":
+                return Status.MISSING, b""
+        return honest
+
+
+@contextlib.contextmanager
+def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
+    """Within the block a liar listens in place of a block server; its process number."""
+    arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
+    with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL) as child:
+        try:
+            end = time.monotonic() + processes.START_SECONDS_MAX
+            while (pid := block_pid(cluster, server)) != child.pid:
+                if child.poll() is not None or time.monotonic() > end:
+                    raise LocalError(f"the liar did not take the place of block server {server}")
+                if pid is not None:  # it may have come up only after the liar looked
+                    processes.send_signal(pid, signal.SIGKILL)
+                time.sleep(processes.POLL_SECONDS)
+            yield child.pid
+        finally:
+            child.kill()
+
+
+def main() -> int:
+    """Lie until killed."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory")
+    parser.add_argument("--server", type=int, required=True)
+    parser.add_argument("--kind", choices=KINDS, required=True, help="; ".join(map(" ".join, KINDS.items())))
+    given = parser.parse_args()
+    cluster = load(given.directory)
+    if (honest := block_pid(cluster, given.server)) is not None:
+        processes.send_signal(honest, signal.SIGKILL)
+        processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
+    return process.run(cluster, given.server, False, partial(Liar, given.kind))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""The processes that keep running: replica, block server, mount, NFS server and upkeep."""

@@ -1,0 +1,191 @@
+"""What the processes of mounts and of NFS servers have in common: signals, the first operation, their record."""
+
+import dataclasses
+import logging
+import os
+import signal
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from qunfs.admin.suspects import as_suspect, of_blocks
+from qunfs.base.exception_groups import main_error
+from qunfs.cli.output import in_words, ways_out
+from qunfs.cluster import FILE_NAME, Cluster, taken
+from qunfs.daemons.mount_reports import WAITING
+from qunfs.daemons.mount_versions import FileVersions
+from qunfs.host import mounts
+from qunfs.host.throttle import QUIET_SECONDS, Throttle
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.evidence import Finding, Ground
+from qunfs.protocol.model.operation import Credentials
+from qunfs.upkeep.schedule import minute_or
+
+if TYPE_CHECKING:
+    from qunfs.blocks.client import BlockClient
+    from qunfs.driver.client import QuClient
+
+RECORD_SECONDS: Final = 1.0
+"""How often the record is brought up to date: what operations wait for is known within this time."""
+
+log = logging.getLogger("qunfs.mount")
+Announce = Callable[..., None]
+
+
+def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
+    """The one error to tell the user of.  Raises the group if a bug is in it."""
+    expected, others = group.split(lambda error: isinstance(error, LocalError | OSError | MemoryError))
+    if expected is None or others is not None:
+        raise group
+    return LocalError(in_words(main_error(expected)))
+
+
+async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
+    """Stop at the first signal; others that follow, as from a terminal that closes, must not cut that short."""
+    hangs_up = signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN  # it does not under nohup(1)
+    ending = (signal.SIGTERM, signal.SIGINT, *((signal.SIGHUP,) if hangs_up else ()))
+    for number in ending:  # what the receiver restores when it is done
+        signal.signal(number, signal.SIG_IGN)
+    with trio.open_signal_receiver(*ending) as signals:
+        async for number in signals:
+            log.info("%s: %s", signal.Signals(number).name, doing)
+            scope.cancel()
+            return
+
+
+async def keep_record(
+    cluster: Cluster,
+    core: "QuClient",
+    own: Callable[[], mounts.MountRecord],
+    blocks: "BlockClient | None" = None,
+    metrics: str | None = None,
+) -> None:
+    """Publish what operations wait for, whom the client suspects and its counters.
+
+    ``own`` gives the rest of the record.  The client logs the waiting itself.  With replicated contents, other
+    machines get to see it too.  ``metrics`` is where to serve it to Prometheus.
+    """
+    latest, page = own(), None
+    if metrics is not None:
+        from qunfs.metrics.client import ClientMetrics
+
+        page = ClientMetrics(core, latest, metrics)
+
+    def note(record: mounts.MountRecord) -> None:
+        nonlocal latest
+        latest = record
+        if page is not None:
+            page.note(record)
+
+    async with trio.open_nursery() as nursery:
+        if blocks is not None:
+            from qunfs.upkeep.presence import publish
+
+            nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
+        await _keep_local_record(cluster, core, own, blocks, note)
+
+
+async def _keep_local_record(
+    cluster: Cluster,
+    core: "QuClient",
+    own: Callable[[], mounts.MountRecord],
+    blocks: "BlockClient | None",
+    on_record: Callable[[mounts.MountRecord], None],
+) -> None:
+    shown, recorded = None, True
+    versions, logged = FileVersions(core), set[tuple[int, Ground, bool]]()
+    while True:
+        findings = await versions.judged(core.findings())
+        waiting, statistics = core.waiting(), core.statistics()
+        if blocks is not None:
+            findings = [*findings, *map(of_blocks, blocks.findings())]
+            waiting, statistics = waiting or blocks.waiting(), {**blocks.statistics(), **statistics}
+        _log_suspects(findings, logged)
+        suspects = list(map(as_suspect, findings))
+        record = own()
+        now = dataclasses.replace(
+            record,
+            waiting=waiting,
+            statistics={**statistics, **record.statistics},
+            suspects=suspects,
+            file_version=core.cluster.version,
+            unreached=core.unreached(),
+        )
+        on_record(now)
+        if now != shown:
+            try:
+                mounts.write_record(cluster, now)
+            except OSError as error:  # a full disk must not end the mount
+                if recorded:
+                    log.warning("%s: status will show what was so before: %s", cluster.run_directory, error)
+                recorded = False
+            else:
+                recorded = True
+        shown = now
+        await trio.sleep(RECORD_SECONDS)
+
+
+async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
+    """Delete the local contents of files that other clients have removed.  A start does not pay for loading that."""
+    await trio.sleep(minute_or(core.cluster.times.gc_every_s))
+    from qunfs.upkeep.local_garbage import keep_clean
+
+    await keep_clean(core, folder)
+
+
+async def tell_counts(throttle: Throttle) -> None:
+    """How often it came since, of each line that has not come for a while."""
+    while True:
+        await trio.sleep(QUIET_SECONDS)
+        throttle.tell()
+
+
+def _log_suspects(findings: Sequence[Finding], logged: set[tuple[int, Ground, bool]]) -> None:
+    """Say once of each replica what kind of thing speaks against it, and once more when it has become proof."""
+    for finding in findings:
+        kind = (finding.server, finding.ground, finding.proof)
+        if kind not in logged:
+            logged.add(kind)
+            verdict = "is malevolent" if finding.proof else "is under suspicion"
+            log.warning("server %d %s (%s): %s", finding.server, verdict, finding.ground.value, finding.text)
+
+
+async def await_quorum(
+    core: "QuClient", service: MetadataService, client: str, seconds: float, announce: Announce
+) -> None:
+    """One operation straight to the replicas: without a quorum nothing is mounted that would hang."""
+    taken.take(core.cluster)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_report_waiting, core, announce)
+        nursery.start_soon(_give_up, core, seconds)
+        uid, gid = os.getuid(), os.getgid()
+        try:
+            result = await service.getattr(Credentials(uid, gid), ROOT)
+        except OperationRefused as error:
+            raise LocalError(
+                f"client {client} may not act for user {uid} and group {gid} "
+                f"(squash, uids and gids in {FILE_NAME}): mount as a user for whom it may, or choose another --client"
+            ) from error
+        nursery.cancel_scope.cancel()
+    if result.status == nfsstat3.NFS3ERR_STALE:
+        raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
+    if result.status != nfsstat3.NFS3_OK:
+        raise LocalError(f"the root directory cannot be read: {result.status.name}")
+
+
+async def _give_up(core: "QuClient", seconds: float) -> None:
+    """Raises LocalError when the time is over: what an operation waits for is known only while it waits."""
+    await trio.sleep(seconds)
+    reason = core.waiting(0.0) or "no answer from the replicas"
+    raise LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
+
+
+async def _report_waiting(core: "QuClient", announce: Announce) -> None:
+    while True:
+        await trio.sleep(2 * RECORD_SECONDS)
+        announce(WAITING, core.waiting() or "waiting for the replicas' answers")

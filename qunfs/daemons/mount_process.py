@@ -1,0 +1,191 @@
+"""The process behind a mount: client, service and FUSE loop together, and what it reports meanwhile."""
+
+import contextlib
+import dataclasses
+import logging
+import os
+import secrets
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from qunfs.admin.clocks import ask_for_clocks
+from qunfs.admin.unsent import REFUSED, source_naming
+from qunfs.base import garbage_collection
+from qunfs.cli.output import log_to_standard_error
+from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
+from qunfs.daemons.client_process import (
+    Announce,
+    await_quorum,
+    expected_error,
+    keep_folder_clean,
+    keep_record,
+    stop_on_signals,
+    tell_counts,
+)
+from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, typed_options
+from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
+from qunfs.daemons.mount_request import MountRequest
+from qunfs.host import mounts, whereabouts
+from qunfs.host.throttle import Throttle
+from qunfs.nfs.service import MetadataService
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.blocks.client import BlockClient
+    from qunfs.driver.client import QuClient
+    from qunfs.fuse_client.mount import MountOptions
+
+log = logging.getLogger("qunfs.mount")
+
+
+def serve(request: MountRequest, report_to: int) -> None:
+    """Serve a mount and tell the descriptor ``report_to`` how it goes; the terminal if it is negative."""
+    if report_to < 0:
+        serve_here(request, Announcer(None))
+        return
+    with open(report_to, "w", buffering=1, errors=ANY_PATH) as pipe:
+        tell = Announcer(pipe)
+
+        def announce(word: str, text: str = "") -> None:
+            if word == READY and os.getpgrp() != os.getpid():
+                os.setsid()  # signals for whoever has mounted are not for the mount
+            tell(word, text)
+
+        serve_here(request, announce)
+
+
+def serve_here(request: MountRequest, announce: Announce) -> None:
+    """Serve a mount until it is unmounted, SIGTERM or SIGINT.  Raises LocalError when it could not be mounted."""
+    throttle = log_to_standard_error()
+    whereabouts.hold(request.cluster.run_directory)
+    try:
+        if not trio.run(_serve, request, announce, throttle):
+            raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
+    except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again
+        error = expected_error(group)
+        announce(FAILED, str(error))
+        raise error from group
+    finally:
+        throttle.tell(at_the_end=True)
+        mounts.remove_record(request.cluster, os.getpid())
+    log.info("unmounted %s", request.mountpoint)
+
+
+def _fuse_options(request: MountRequest) -> "MountOptions":
+    from qunfs.delegation.holder import Mode
+    from qunfs.fuse_client.mount import MountOptions
+
+    typed, usual = typed_options(request.options), MountOptions()
+    source = source_naming(request.contents) if "async" in typed else usual.fsname
+    return MountOptions(
+        attr_timeout=typed.get("attr_timeout", usual.attr_timeout),
+        entry_timeout=typed.get("entry_timeout", usual.entry_timeout),
+        allow_other=True if "allow_other" in typed else None,
+        revalidate="nocto" not in typed,
+        fsname=str(request.cluster.directory) if "show_source" in typed else source,
+        delegations=Mode.NONE if "nodeleg" in typed else Mode.ASYNC if "async" in typed else Mode.WRITE_THROUGH,
+        flags=frozenset(typed.keys() & KERNEL_FLAGS),
+        patience=typed.get("timeo", TIMEO) / 10 if "soft" in typed else usual.patience,
+    )
+
+
+async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
+    """Whether it was mounted at all before a signal ended it."""
+    import qunfs.fuse_client.mount
+    import qunfs.fuse_client.request_loop
+    from qunfs.blocks.cache import DISK_BYTES
+    from qunfs.daemons.block_access import block_access
+    from qunfs.daemons.trace_source import serve_tracers
+    from qunfs.delegation.holder import Mode
+    from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+    from qunfs.objects import REGISTRY
+
+    options = _fuse_options(request)
+    mounted = False
+    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
+    gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
+
+    def counters() -> dict[str, int]:
+        return {name: read() for name, read in gauges.items()}
+
+    cache_mb = request.options.get("cache_mb")
+    cache_bytes = DISK_BYTES if cache_mb is None else int(cache_mb) << 20
+    async with (
+        core.running(outlasts_cancellation=True),
+        block_access(request.cluster, request.client, cache_bytes) as (blocks, access),
+        trio.open_nursery() as nursery,
+    ):
+        spreads = options.delegations is not Mode.ASYNC  # a chain ends where the preferred quorum changes
+        service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
+        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
+        nursery.start_soon(_keep_record, request, core, counters, blocks)
+        nursery.start_soon(tell_counts, throttle)
+        await await_quorum(core, service, request.client, request.wait_seconds, announce)
+        for line in await ask_for_clocks(core):
+            log.warning("%s", line)
+            announce(NOTE, line)
+        qunfs.fuse_client.request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None)
+        garbage_collection.collect_rarely()
+
+        def on_ready() -> None:
+            nonlocal mounted
+            mounted = True
+            core.yield_to(_fuse_descriptor())
+            if blocks is not None:
+                blocks.yield_to(_fuse_descriptor())
+            nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
+            nursery.start_soon(_try_mountpoint, request, core, announce)
+            nursery.start_soon(keep_folder_clean, core, request.contents)
+
+        def give_up(task: trio.lowlevel.Task) -> bool:
+            return core.give_up(task) or (blocks is not None and blocks.give_up(task))
+
+        await qunfs.fuse_client.mount.serve(
+            service, request.mountpoint, request.contents, options, on_ready, give_up, core, access, gauges
+        )
+        nursery.cancel_scope.cancel()
+    return mounted
+
+
+def _fuse_descriptor() -> int | None:
+    """On which this process, having one mount, gets its requests from the kernel."""
+    for link in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(OSError):
+            if str(link.readlink()) == "/dev/fuse":
+                return int(link.name)
+    return None
+
+
+async def _keep_record(
+    request: MountRequest,
+    core: "QuClient",
+    counters: Callable[[], dict[str, int]] = dict,
+    blocks: "BlockClient | None" = None,
+) -> None:
+    record = mounts.MountRecord(
+        os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
+    )
+    metrics = request.options.get("metrics")
+    await keep_record(
+        request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks, metrics
+    )
+
+
+async def _try_mountpoint(request: MountRequest, core: "QuClient", announce: Announce) -> None:
+    """An operation through the kernel.  Raises LocalError, which unmounts, when it fails or takes too long."""
+
+    def look() -> None:
+        os.stat(request.mountpoint)
+        with contextlib.suppress(PermissionError), os.scandir(request.mountpoint) as entries:
+            next(entries, None)
+
+    with trio.move_on_after(request.wait_seconds) as scope:
+        await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+    if scope.cancelled_caught:
+        raise LocalError(f"no answer through the mount point: {core.waiting() or 'the reason is unknown'}")
+    log.info("mounted %s as %s, contents in %s", request.mountpoint, request.client, request.contents)
+    announce(READY)

@@ -1,0 +1,117 @@
+"""What a mount is asked for: checked before anything starts, and written for the process that serves it."""
+
+import os
+import re
+import stat
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from qunfs import cluster
+from qunfs.base.paths import absolute
+from qunfs.cluster import Cluster
+from qunfs.daemons.mount_options import OPTION_TYPES as OPTION_TYPES
+from qunfs.daemons.mount_options import TIMEOUT_SECONDS_MAX as TIMEOUT_SECONDS_MAX
+from qunfs.daemons.mount_options import as_words
+from qunfs.daemons.mount_options import parse_options as parse_options
+from qunfs.daemons.mount_options import typed_options as typed_options
+from qunfs.host import mounts, processes
+from qunfs.host.fuse_checks import require_device
+from qunfs.protocol.model.errors import LocalError
+
+
+@dataclass(frozen=True, slots=True)
+class MountRequest:
+    """What to mount where; ``options`` are the values given with -o, by name, still as text (None: no value)."""
+
+    cluster: Cluster
+    mountpoint: Path
+    client: str
+    contents: Path
+    options: dict[str, str | None]
+    wait_seconds: float
+
+    @property
+    def log(self) -> Path:
+        """The log of the mount when it runs in a process of its own."""
+        slug = re.sub(r"[^A-Za-z0-9]+", "-", str(self.mountpoint)).strip("-")[-100:]
+        return processes.log_directory(self.cluster) / f"mount-{slug}.log"
+
+    def hides_files(self) -> bool:
+        """Whether the mount point has files in it, and nobody has said that it may."""
+        if "nonempty" in self.options or mounts.filesystem_at(self.mountpoint) == "autofs":  # a look would set it off
+            return False
+        try:
+            with os.scandir(self.mountpoint) as entries:
+                return any(entries)
+        except OSError:
+            return False
+
+    def arguments(self) -> list[str]:
+        """The command line that serves this mount in the foreground, independent of the current directory."""
+        pairs = as_words(self.options)
+        return [
+            "mount",
+            str(self.cluster.directory),
+            str(self.mountpoint),
+            f"--client={self.client}",
+            f"--contents={self.contents}",
+            f"--wait={self.wait_seconds}",
+            *(["-o", ",".join(pairs)] if pairs else []),
+            "--foreground",
+        ]
+
+
+def prepare(
+    directory: Path,
+    mountpoint: Path,
+    client: str | None,
+    contents: Path | None,
+    options: Sequence[str],
+    wait_seconds: float,
+) -> MountRequest:
+    """Check all that can be checked before a mount is tried.  Raises LocalError."""
+    loaded = cluster.load(directory)
+    name = loaded.client(client).name
+    mountpoint = processes.followed(mountpoint)
+    kind = mounts.filesystem_at(mountpoint)  # before anything looks at it: a dead mount would answer with an error
+    if kind is not None and kind.startswith("fuse"):
+        raise LocalError(f"{mountpoint}: something is mounted there; first: {mounts.ending(mountpoint)}")
+    _require_directory(mountpoint)
+    if processes.followed(loaded.directory).is_relative_to(mountpoint):
+        raise LocalError(f"{mountpoint}: the cluster's directory would be covered by the mount; choose another place")
+    require_device()
+    where = loaded.contents_directory(name) if contents is None else absolute(contents)
+    given = parse_options(options)
+    typed_options(given)
+    return MountRequest(loaded, mountpoint, name, where, given, wait_seconds)
+
+
+def _require_directory(mountpoint: Path) -> None:
+    try:
+        status = mountpoint.stat()
+    except (FileNotFoundError, NotADirectoryError) as error:
+        raise LocalError(f"{mountpoint}: no such directory; make it with: mkdir -p {mountpoint}") from error
+    except OSError as error:  # it lies in a dead mount, or where this user may not look
+        raise LocalError(f"{mountpoint}: {error.strerror}; choose another place") from error
+    if not stat.S_ISDIR(status.st_mode):
+        raise LocalError(f"{mountpoint}: not a directory; choose another place or make one with: mkdir -p PATH")
+
+
+def read_back(words: Sequence[str]) -> tuple[MountRequest, int] | None:
+    """What :meth:`MountRequest.arguments` has written and where to report, checked anew; None for other words.
+
+    Raises LocalError like :func:`prepare`.
+    """
+    match words:
+        case ["mount", directory, mountpoint, client, contents, wait, *options, "--foreground", "--report-to", pipe]:
+            named = dict(word.split("=", 1) for word in (client, contents, wait) if "=" in word)
+        case _:
+            return None
+    if list(named) != ["--client", "--contents", "--wait"] or not pipe.isdecimal():
+        return None
+    if options and (len(options) != 2 or options[0] != "-o"):
+        return None
+    seconds = float(named["--wait"])
+    where = Path(named["--contents"])
+    return prepare(Path(directory), Path(mountpoint), named["--client"], where, options[1:], seconds), int(pipe)

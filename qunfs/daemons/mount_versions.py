@@ -1,0 +1,89 @@
+"""Which cluster.toml the replicas go by, as a mount needs to know it: to say that its own is older, and to judge.
+
+Servers that go by different files may know different keys of each other.  Then each finds the other's MACs bad, and
+neither lies.
+"""
+
+import logging
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from qunfs.admin.older import newest, version_of
+from qunfs.cluster import FILE_NAME
+from qunfs.protocol.model.evidence import Finding, Ground
+
+if TYPE_CHECKING:
+    from qunfs.driver.client import QuClient
+
+LOOK_EVERY_S: Final = 60.0
+"""How often replicas are asked: a few hundred bytes each."""
+_DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
+
+log = logging.getLogger("qunfs.mount")
+
+
+class FileVersions:
+    """What the replicas say about that."""
+
+    def __init__(self, core: "QuClient") -> None:
+        self._core = core
+        self._versions: dict[int, int] = {}
+        self._judged: set[tuple[int, Ground, tuple[int, ...]]] = set()
+        """The disagreements for which they have been asked."""
+        self._caught_up: set[tuple[int, int]] = set()
+        """Servers with the version that they have come to: once each, or a liar would have all forgotten for ever."""
+        self._told = 0
+        self._next_look = -math.inf
+
+    async def judged(self, findings: Sequence[Finding]) -> list[Finding]:
+        """The same; what different keys may explain is no proof.
+
+        To be called every second or so: it asks the replicas when that is due.
+        """
+        new = {(f.server, f.ground, f.others) for f in findings if f.ground in _DISAGREEMENTS} - self._judged
+        if new or trio.current_time() >= self._next_look:
+            self._judged |= new
+            self._next_look = trio.current_time() + LOOK_EVERY_S
+            await self._look()
+        return [self._judge(finding) for finding in findings]
+
+    def _judge(self, finding: Finding) -> Finding:
+        mine = self._core.cluster.version
+        concerned = (finding.server, *finding.others)
+        if finding.ground not in _DISAGREEMENTS or all(self._versions.get(s, mine) == mine for s in concerned):
+            return finding
+        why = f"; or they know different keys: not all go by the same version of {FILE_NAME}"
+        return finding._replace(proof=False, text=finding.text + why)
+
+    async def _look(self) -> None:
+        cluster, unreached = self._core.cluster, self._core.unreached()
+        answers: list[dict[str, Any] | None] = [None] * cluster.n
+
+        async def ask(server: int) -> None:
+            answers[server] = await self._core.server_status(server)
+
+        async with trio.open_nursery() as nursery:
+            for server in range(cluster.n):
+                if server not in unreached:
+                    nursery.start_soon(ask, server)
+        for server, answer in enumerate(answers):
+            version, before = version_of(answer), self._versions.get(server)
+            if version is None:
+                continue
+            self._versions[server] = version
+            came = (server, version)
+            if before is not None and before != version == cluster.version and came not in self._caught_up:
+                self._caught_up.add(came)
+                self._core.reconciled(server)
+        latest = newest(cluster, answers)
+        if latest > max(cluster.version, self._told):
+            self._told = latest
+            log.warning(
+                "%s here is version %d, replicas go by version %d: bring the newest one here, the mount takes it over",
+                cluster.directory / FILE_NAME,
+                cluster.version,
+                latest,
+            )

@@ -1,0 +1,221 @@
+"""The process of an NFS server: client, service and connections together, and what it tells its operator."""
+
+import contextlib
+import ipaddress
+import logging
+import os
+import resource
+import secrets
+import shlex
+import time
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.admin.clocks import ask_for_clocks
+from qunfs.admin.unsent import REFUSED
+from qunfs.base import garbage_collection
+from qunfs.blocks.client import BlockClient
+from qunfs.cli.output import log_to_standard_error
+from qunfs.cluster import Cluster
+from qunfs.daemons.block_access import block_access
+from qunfs.daemons.client_process import (
+    await_quorum,
+    expected_error,
+    keep_folder_clean,
+    keep_record,
+    stop_on_signals,
+    tell_counts,
+)
+from qunfs.daemons.mount_reports import Announcer
+from qunfs.delegation.holder import Mode
+from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+from qunfs.fuse_client.errors import StatusError
+from qunfs.host import mounts, whereabouts
+from qunfs.host.notifying import tell_ready
+from qunfs.host.throttle import Throttle
+from qunfs.nfs.service import MetadataService
+from qunfs.nfsd.access import Access
+from qunfs.nfsd.connections import DEFAULT_BOUNDS, Bounds
+from qunfs.nfsd.exports import Export, Exports
+from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.handles import load_key
+from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.manager import LockManager
+from qunfs.nfsd.overlaps import surprises
+from qunfs.nfsd.portmap import PORTMAP_PORT
+from qunfs.nfsd.server import NfsServer, listen
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.belonging import open_folder
+from qunfs.vfs.contents import ContentStore, FolderInUse, raise_descriptor_limit
+from qunfs.vfs.gathering import gathering
+from qunfs.vfs.replication import replicating
+
+log = logging.getLogger("qunfs.nfs")
+
+_STANDBY_LOOK_S: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class NfsRequest:
+    """What to serve where."""
+
+    cluster: Cluster
+    client: str
+    contents: Path
+    wait_seconds: float
+    host: str
+    port: int
+    exports: Exports
+    standby: bool
+    delegations: bool
+    portmapper: str | None
+    grace_seconds: float
+    metrics: str | None = None
+
+
+def serve(request: NfsRequest) -> None:
+    """Until SIGTERM or SIGINT.  Raises LocalError."""
+    access = Access(request.exports, load_key(request.cluster.directory))
+    throttle = log_to_standard_error()
+    whereabouts.hold(request.cluster.run_directory)
+    raise_descriptor_limit()
+    try:
+        trio.run(_run, request, access, throttle)
+    except BaseExceptionGroup as group:
+        raise expected_error(group) from None
+    finally:
+        throttle.tell(at_the_end=True)
+        mounts.remove_record(request.cluster, os.getpid())
+
+
+async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
+    core = HoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
+    async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
+        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
+        nursery.start_soon(tell_counts, throttle)
+        service = MetadataService(core, request.cluster.n, secrets.randbits)
+        await await_quorum(core, service, request.client, request.wait_seconds, Announcer(None))
+        for line in await ask_for_clocks(core):
+            log.warning("%s", line)
+        mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
+        with contextlib.closing(await _contents(request)) as store:
+            async with (
+                gathering(core, mode, request.contents, store.identity) as gathered,
+                block_access(request.cluster, request.client) as (blocks, way),
+                replicating(way, request.contents) as replication,
+            ):
+                await gathered.recover(service, store)
+                own = Credentials(os.getuid(), os.getgid())
+                locks = LockManager(request.contents, Callbacks(request.host, PORTMAP_PORT), request.grace_seconds)
+                data = FileData(service, store, gathered, replication)
+                server = NfsServer(service, access, data, own, _bounds(), locks)
+                await _serve(request, core, server, blocks)
+
+
+def _bounds() -> Bounds:
+    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    bounds = DEFAULT_BOUNDS.within(descriptors)
+    if bounds != DEFAULT_BOUNDS:
+        log.info("%d descriptors allow %d connections; for more, raise ulimit -Hn", descriptors, bounds.connections)
+    return bounds
+
+
+async def _contents(request: NfsRequest) -> ContentStore:
+    has_said = False
+    while True:
+        try:
+            return open_folder(request.cluster, request.contents)
+        except FolderInUse as error:
+            if not request.standby:
+                raise LocalError(
+                    f"contents folder {request.contents} is in use by a mount or another NFS server: end that, wait "
+                    "for its end (--standby), be another client (--client), or take another folder (--contents)"
+                ) from error
+        if not has_said:
+            log.info("standing by until %s is free", request.contents)
+            tell_ready("standing by")
+            has_said = True
+        await trio.sleep(_STANDBY_LOOK_S)
+
+
+async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None) -> None:
+    await _warn(request, server)
+    with listen(request.host, request.port) as listener:
+        host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
+        url = f"nfs://{host}:{port}"
+        record = mounts.MountRecord(
+            os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
+        )
+        core.yield_to(server.connections.fileno())
+        if blocks is not None:
+            blocks.yield_to(server.connections.fileno())
+        garbage_collection.collect_rarely()
+        async with trio.open_nursery() as nursery:
+            if request.portmapper:
+                await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
+                log.info("locks are for other machines: a mount on this one needs nolock (docs/guides/nfs.md)")
+            nursery.start_soon(
+                keep_record,
+                request.cluster,
+                core,
+                lambda: replace(
+                    record, nfs_clients=server.connections.clients(), statistics={REFUSED: core.holder.sender.refused}
+                ),
+                blocks,
+                request.metrics,
+            )
+            nursery.start_soon(keep_folder_clean, core, request.contents)
+            log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
+            print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
+            tell_ready(f"serving {url}")
+            await server.serve(listener)
+
+
+async def _warn(request: NfsRequest, server: NfsServer) -> None:
+    """Of what the operator may not have meant."""
+    exports = request.exports.given
+    if not ipaddress.ip_address(request.host).is_loopback:
+        log.warning(
+            "%s is not loopback: NFS is not encrypted, and AUTH_SYS believes whichever user a client names; "
+            "use it on a trusted network only",
+            request.host,
+        )
+        if all(export.network.is_loopback for export in exports):
+            log.warning("nothing is exported to other machines: add --export '/ NETWORK(rw)'")
+    elif not any(_is_for_loopback(export) for export in exports):
+        log.warning("only this machine reaches %s, and nothing is exported to it: add --listen ADDRESS", request.host)
+    if any(_is_for_loopback(export) and not (export.secure or export.private_to) for export in exports):
+        log.info("any user of this machine can act as any other in these files; an export without insecure ends that")
+    for surprise in surprises(exports):
+        log.warning("%s", surprise)
+    for path in request.exports.by_path:
+        try:
+            await server.mounts.root_of(path)
+        except StatusError as error:
+            log.warning("export %s cannot be mounted (%s): make it a directory", os.fsdecode(path), error)
+
+
+def _is_for_loopback(export: Export) -> bool:
+    return export.network.is_loopback or export.network.prefixlen == 0
+
+
+def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) -> str:
+    """For another machine if any can mount, or else for this one, whose kernel cannot use our locks."""
+    address = ipaddress.ip_address(host)
+    every = [export for same in exports.by_path.values() for export in same]
+    reachable = [export for export in every if host == "::" or export.network.version == address.version]
+    remote = [] if address.is_loopback else [export for export in reachable if not export.network.is_loopback]
+    export = (remote or list(filter(_is_for_loopback, reachable)) or every)[0]
+    is_ipv6 = (export.network if host == "::" else address).version == 6
+    if address.is_unspecified:
+        name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
+    else:
+        name = f"[{host}]" if is_ipv6 else host
+    options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
+    source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
+    return f"mount -t nfs -o {options}{'' if has_portmapper and remote else ',nolock'} {source} /mnt"

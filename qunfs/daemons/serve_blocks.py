@@ -1,0 +1,33 @@
+"""The process of one block server.  Replicas start it, with directory, server, durability and their own number."""
+
+import signal
+import socket
+import sys
+
+from qunfs import cluster
+from qunfs.base.system_errors import is_expected
+from qunfs.block_server import process, supervisor
+from qunfs.cli.output import in_words, log_to_standard_error
+from qunfs.cluster import taken
+from qunfs.host.task_dump import dump_on_signal
+
+
+def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:
+    """The exit code, or what went wrong.  ``asked``: its figures are asked for on standard input."""
+    supervisor.end_with(int(parent))
+    for number in (signal.SIGINT, signal.SIGHUP):  # a terminal means the replica
+        signal.signal(number, signal.SIG_IGN)
+    dump_on_signal()
+    log_to_standard_error()
+    line = socket.socket(fileno=0) if asked else None
+    try:
+        loaded = taken.checked(cluster.load(directory))
+        return process.run(loaded, int(server), durability == "sync", line=line)
+    except Exception as error:
+        if not is_expected(error):
+            raise
+        return f"block server {server} stops: {in_words(error)}"
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,153 @@
+"""The process of one replica."""
+
+import logging
+import os
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal
+
+from qunfs.cli.output import log_to_standard_error
+from qunfs.host import notifying
+
+if TYPE_CHECKING:
+    from qunfs.block_server.supervisor import Supervisor
+    from qunfs.cluster import Cluster
+    from qunfs.metrics.replica import ReplicaMetrics
+    from qunfs.server.service import Service
+
+_LOOK_S: Final = 0.1
+_BLOCKS_AWAITED_S: Final = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class ServeRequest:
+    """Which replica of which cluster to be, and how."""
+
+    directory: Path
+    server: int
+    durability: Literal["sync", "async"] = "sync"
+    accept_loss: bool = False
+    metrics: str | None = None
+
+
+def read_back(words: Sequence[str]) -> ServeRequest | None:
+    """The plain command line of "up" and of most people, understood without the parser; None for any other."""
+    match words:
+        case [directory, "--server", server, *rest] if not directory.startswith("-") and _is_number(server):
+            where, number = Path(directory), int(server)
+        case _:
+            return None
+    match rest:
+        case []:
+            return ServeRequest(where, number)
+        case ["--durability", ("sync" | "async") as durability]:
+            return ServeRequest(where, number, durability)
+        case ["--durability", ("sync" | "async") as durability, "--accept-loss"]:
+            return ServeRequest(where, number, durability, True)
+    return None
+
+
+def _is_number(word: str) -> bool:
+    return word.isascii() and word.isdecimal() and len(word) < 10
+
+
+class _Blocks:
+    """The block server beside a replica, from the moment that the cluster has replicated contents."""
+
+    def __init__(self, request: ServeRequest, line: socket.socket | None = None) -> None:
+        self._request, self._line = request, line
+        self._supervisor: Supervisor | None = None
+
+    def follow(self, cluster: "Cluster") -> None:
+        if cluster.replicates_contents and self._supervisor is None:
+            from qunfs.block_server.supervisor import Supervisor
+
+            self._supervisor = Supervisor(cluster, self._request.server, self._request.durability, self._line)
+
+    def stop(self) -> None:
+        if self._supervisor is not None:
+            self._supervisor.stop()
+
+
+def _tell_when_ready(cluster: "Cluster", server: int) -> None:
+    """Ready means listening.  To wait for a quorum would be to wait for servers that may be started after this one."""
+    from qunfs.block_server.supervisor import block_pid
+    from qunfs.host import processes
+
+    while not processes.listens(os.getpid(), cluster.servers[server].port):
+        time.sleep(_LOOK_S)
+    end = time.monotonic() + _BLOCKS_AWAITED_S
+    while cluster.replicates_contents and block_pid(cluster, server) is None:
+        if time.monotonic() > end:  # names are served all the same
+            notifying.tell_ready(f"server {server} listens, but its block server does not: see the log")
+            time.sleep(_BLOCKS_AWAITED_S)
+        time.sleep(_LOOK_S)
+    notifying.tell_ready(f"server {server} listens")
+
+
+def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
+    if request.metrics is None:
+        return None
+    from qunfs.metrics.replica import ReplicaMetrics
+
+    return ReplicaMetrics(cluster, request.server, request.metrics)
+
+
+def _load_types(cluster: "Cluster", server: int) -> None:
+    if cluster.types_directory(server).exists():
+        from qunfs.objects import REGISTRY
+        from qunfs.own_types.installed import register_all
+
+        for name in register_all(REGISTRY, cluster, server):
+            logging.getLogger("qunfs.server").info("server %d serves the object type %s", server, name)
+
+
+def be_replica(request: ServeRequest) -> int:
+    """Be a replica until SIGTERM or SIGINT; the exit code."""
+    from qunfs import cluster
+    from qunfs.cluster import taken
+    from qunfs.daemons.listening import loopback_warnings
+    from qunfs.host import processes, whereabouts
+
+    loaded = cluster.load(request.directory)
+    loaded.data_directory(request.server)  # refuses a number that the cluster does not have
+    with processes.registered(loaded, request.server):
+        from qunfs.server import service
+
+        throttle = log_to_standard_error()
+        loaded = taken.checked(loaded)
+        whereabouts.hold(loaded.run_directory)
+        _load_types(loaded, request.server)
+        for warning in loopback_warnings(loaded, [request.server]):
+            logging.getLogger("qunfs.server").warning("%s", warning)
+        if notifying.is_awaited():
+            threading.Thread(target=_tell_when_ready, args=(loaded, request.server), daemon=True).start()
+        metrics = _metrics(loaded, request)
+        blocks = _Blocks(request, metrics.blocks.far_end if metrics else None)
+
+        def on_service(started: "Service") -> None:
+            taken.remember(started.cluster, request.server)  # only now: its data and keys fit the file
+            if metrics:
+                metrics.follow(started)
+
+        def on_reload(new: "Cluster") -> None:
+            taken.remember(new, request.server)
+            blocks.follow(new)
+
+        try:
+            blocks.follow(loaded)
+            return service.run(
+                loaded,
+                request.server,
+                durability=request.durability,
+                accept_loss=request.accept_loss,
+                on_reload=on_reload,
+                on_service=on_service,
+            )
+        finally:
+            blocks.stop()
+            throttle.tell(at_the_end=True)

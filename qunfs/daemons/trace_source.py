@@ -1,0 +1,140 @@
+"""A mount's side of ``qunfs trace``.
+
+The tracer sends the number of the process whose descendants it wants, or 0 for all.  The mount sends lines of JSON: an
+empty one when it has begun, one for each operation, and the totals when the tracer has closed its direction.
+"""
+
+import contextlib
+import json
+import logging
+import os
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final, cast
+
+import msgpack
+import trio
+
+from qunfs.admin.which_mount import trace_address
+from qunfs.driver.client import QuClient
+from qunfs.driver.observing import Observed
+from qunfs.fuse_client.interrupts import requester
+from qunfs.net.local import is_trusted
+from qunfs.nfs.calls import parse_answer
+from qunfs.protocol.model.operation import Call
+
+log = logging.getLogger("qunfs.mount")
+
+_BACKLOG_MAX: Final = 10_000
+"""Operations that wait for a slow tracer; more are counted and dropped, so that the mount never waits."""
+_ANCESTORS_MAX: Final = 64
+_NAMES_IN: Final = {
+    **dict.fromkeys(("lookup", "find", "create", "mkdir", "symlink", "mknod", "link", "remove", "rmdir"), 1),
+    "rename": 2,
+}
+"""How many of the first strings in the argument of a directory's method are names."""
+
+
+async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[], dict[str, int]]) -> None:
+    """Until cancelled, for this user and root."""
+
+    async def serve(stream: trio.SocketStream) -> None:
+        with contextlib.suppress(trio.BrokenResourceError, ValueError):
+            if is_trusted(cast(socket.socket, stream.socket)):
+                tracer = _Tracer(int(await stream.receive_some(16)))
+                await tracer.serve(stream, core, lambda: Counter(core.statistics() | of_blocks()))
+
+    with trio.socket.socket(socket.AF_UNIX) as listener:
+        try:
+            await listener.bind(trace_address(mountpoint, os.getpid()))
+            listener.listen()
+        except OSError as error:
+            log.warning("this mount cannot be traced: %s", error.strerror)
+            return
+        await trio.serve_listeners(serve, [trio.SocketListener(listener)])
+
+
+class _Tracer:
+    def __init__(self, ancestor: int) -> None:
+        self._ancestor = ancestor
+        self._backlog: list[dict[str, Any]] = [{}]
+        self._left_out: Counter[str] = Counter()
+
+    async def serve(self, stream: trio.SocketStream, core: QuClient, counters: Callable[[], Counter[str]]) -> None:
+        before, has_ended = counters(), False
+        core.observers.append(self._observe)
+        try:
+            while not has_ended:
+                await self._send(stream)
+                with trio.move_on_after(0.05):
+                    has_ended = not await stream.receive_some(1)
+        finally:
+            core.observers.remove(self._observe)
+        self._backlog.append({"totals": counters() - before + self._left_out})
+        await self._send(stream)
+
+    async def _send(self, stream: trio.SocketStream) -> None:
+        events, self._backlog = self._backlog, []
+        await stream.send_all("".join(f"{json.dumps(event)}\n" for event in events).encode())
+
+    def _observe(self, operation: Observed) -> None:
+        if len(self._backlog) >= _BACKLOG_MAX:
+            self._left_out["dropped"] += 1
+            return
+        program, is_wanted = self._program(requester())
+        if is_wanted:
+            self._backlog.append({"program": program, **_event(operation)})
+        else:
+            self._left_out["of others"] += 1
+
+    def _program(self, thread: int) -> tuple[str, bool]:
+        """Its name, and whether it is traced.  What is done for nobody in particular may be due to it."""
+        first = None
+        for pid, name in _lineage(thread):
+            first = first or name
+            if self._ancestor in (0, pid):
+                return first, True
+        return first or "-", first is None
+
+
+def _lineage(pid: int) -> Iterator[tuple[int, str]]:
+    """A process and its ancestors, with their names.  Unlike stat, status can be read while a process is in exec."""
+    with contextlib.suppress(OSError, ValueError):
+        for _ in range(_ANCESTORS_MAX):
+            status = Path(f"/proc/{pid}/status").read_bytes()
+            yield pid, os.fsdecode(status.partition(b"\n")[0].removeprefix(b"Name:\t"))
+            pid = int(status.partition(b"\nPPid:")[2].partition(b"\n")[0])
+
+
+def _event(operation: Observed) -> dict[str, Any]:
+    call, more = operation.calls[0], len(operation.calls) - 1
+    return {
+        "kind": operation.kind,
+        "method": call.method,
+        "on": _subject(call) + (f" and {more} more" if more else ""),
+        "result": _result(operation),
+        "seconds": operation.seconds,
+        "local": operation.is_local,
+    }
+
+
+def _subject(call: Call) -> str:
+    """The names that a call is about, or else its object."""
+    names = []
+    if call.method.startswith("dir.") and (count := _NAMES_IN.get(call.method.removeprefix("dir."))):
+        argument = msgpack.unpackb(call.argument)
+        fields = argument if isinstance(argument, list) else [argument]
+        names = [f'"{os.fsdecode(field)}"' for field in fields if isinstance(field, bytes)][:count]
+    return " ".join(names) or f"{call.home or call.objects[0][0]:016x}"
+
+
+def _result(operation: Observed) -> str:
+    outcome = operation.outcome
+    if isinstance(outcome, BaseException):
+        return type(outcome).__name__
+    try:
+        return parse_answer(outcome if isinstance(outcome, bytes) else outcome[0].value).status.name.partition("_")[2]
+    except (ValueError, TypeError, LookupError):  # not a method of the namespace
+        return "-"

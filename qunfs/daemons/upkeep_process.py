@@ -1,0 +1,113 @@
+"""The process that waits for gc and scrub to be due.
+
+It has no connections.  For each look at a job's record it starts a child, which also does the job.  So memory goes back
+after each run, and each goes by the newest cluster.toml.
+"""
+
+import json
+import logging
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from qunfs import cluster
+from qunfs.block_server import priority
+from qunfs.cli.output import log_to_standard_error
+from qunfs.cluster import Cluster
+from qunfs.host import processes, whereabouts
+from qunfs.host.notifying import tell_ready
+from qunfs.host.task_dump import dump_on_signal
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep.schedule import JOBS, Record, minute_or, period_s
+
+log = logging.getLogger("qunfs.upkeep")
+
+_LOOK_MAX_S: Final = 600.0
+"""How soon other times in cluster.toml, and what other machines have done, are known here."""
+_TICK_S: Final = 2.0
+_ALONE_MAX_S: Final = 60.0
+"""Longer than a replica is away for a restart."""
+
+
+class _Job:
+    """One job, as this machine last saw it."""
+
+    def __init__(self, loaded: Cluster, client: str, name: str) -> None:
+        self._run_directory, self._client, self.name = loaded.run_directory, client, name
+        self.every_s = period_s(loaded, name)
+        self.record = Record(int(time.time()))
+        self.is_stuck = False
+        """Whether the last look failed.  The record cannot tell of that."""
+
+    def follow(self) -> None:
+        """For ever.  The first look comes late, so that it costs nothing to start a cluster for a moment."""
+        wait_s = minute_or(self.every_s)
+        while True:
+            time.sleep(wait_s)
+            self.is_stuck = not self._look()
+            ahead_s = 2 * wait_s if self.is_stuck else self.record.due(self.every_s) - time.time()
+            wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _LOOK_MAX_S)
+
+    def _look(self) -> bool:
+        try:
+            words = [str(whereabouts.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
+            command = [sys.executable, "-m", "qunfs.daemons.upkeep_run", *words]
+            child = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
+        except OSError as error:
+            log.error("%s cannot be started: %s", self.name, error)
+            return False
+        if child.returncode < 0:
+            log.error("%s was killed by signal %d", self.name, -child.returncode)
+        if child.returncode or not child.stdout:
+            return False
+        self.every_s, fields = json.loads(child.stdout)
+        self.record = Record(*fields)
+        return True
+
+
+def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool = False) -> None:
+    """Until SIGTERM or SIGINT.  ``with_replicas``: or until this machine's replicas have ended, however that came."""
+    ending = {signal.SIGTERM, signal.SIGINT}
+    signal.pthread_sigmask(signal.SIG_BLOCK, ending)  # children inherit this: the kernel kills them with this process
+    log_to_standard_error()
+    priority.lower_process()
+    whereabouts.hold(loaded.run_directory)
+    jobs = [_Job(loaded, client, name) for name in JOBS]
+    if metrics is not None:
+        from qunfs.metrics import upkeep
+
+        upkeep.serve(loaded, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
+    log.info("upkeep runs as %s", client)
+    if not with_replicas:
+        tell_ready(f"runs as {client}")
+    is_low, seen = priority.lower_session(), time.monotonic()
+    for job in jobs:
+        threading.Thread(target=job.follow, name=job.name, daemon=True).start()
+    while signal.sigtimedwait(ending, _TICK_S) is None:
+        is_low = is_low or priority.lower_session()
+        if not with_replicas or _has_replicas(loaded):
+            seen = time.monotonic()
+        elif time.monotonic() - seen > _ALONE_MAX_S or not whereabouts.now(loaded.run_directory).exists():
+            break
+    log.info("upkeep stops")
+
+
+def _has_replicas(loaded: Cluster) -> bool:
+    with suppress(OSError):
+        here = replace(loaded, directory=whereabouts.now(loaded.run_directory).parent)
+        return any(processes.replica_pid(here, server) is not None for server in range(loaded.n))
+    return True
+
+
+if __name__ == "__main__":
+    dump_on_signal()
+    try:
+        keep(cluster.load(sys.argv[1]), sys.argv[2], sys.argv[3] or None, with_replicas=True)
+    except LocalError as error:
+        sys.exit(f"upkeep stops: {error}")

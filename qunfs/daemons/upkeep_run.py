@@ -1,0 +1,160 @@
+"""One look at the record of gc or scrub, and the run if it is due.  It prints period and record for its parent."""
+
+import json
+import logging
+import math
+import signal
+import socket
+import sqlite3
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import trio
+from rich.filesize import decimal as size
+
+from qunfs import cluster
+from qunfs.admin.older import version_of
+from qunfs.admin.superuser import run_as, superuser_of
+from qunfs.base.exception_groups import main_error
+from qunfs.base.system_errors import is_expected
+from qunfs.block_server.supervisor import end_with
+from qunfs.cli.contents_work import post_scrub, surveying
+from qunfs.cli.litter import litter_lines
+from qunfs.cli.output import counted, in_words, log_to_standard_error
+from qunfs.cluster import Cluster, taken
+from qunfs.driver.client import QuClient
+from qunfs.driver.registers import Registers, open_registers
+from qunfs.host.task_dump import dump_on_signal
+from qunfs.nfs.calls import query_call
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.scan.histories import PATIENCE_S
+from qunfs.scan.walk import SUPERUSER, replies
+from qunfs.upkeep import records
+from qunfs.upkeep.collecting import collect
+from qunfs.upkeep.schedule import Record, period_s
+from qunfs.upkeep.scrubbing import Scrub
+from qunfs.upkeep.survey import Survey
+
+log = logging.getLogger("qunfs.upkeep")
+
+_WAIT_S: Final = 30.0
+
+T = TypeVar("T")
+
+
+def look(loaded: Cluster, client: str, job: str) -> Record:
+    """The record as it is afterwards.  Raises QunfsError, in groups too, when that cannot be read or written."""
+    every_s = period_s(loaded, job)
+    if math.isinf(every_s):
+        return Record(int(time.time()))
+    superuser_of(loaded, client, changes=True)
+    record, is_ours = _with_registers(loaded, client, lambda registers: records.claim(registers, job, client, every_s))
+    if not is_ours:
+        return record
+    began = time.time()
+
+    async def work(core: QuClient, _: MetadataService) -> str:
+        async with (
+            open_registers(loaded, client=client) as registers,
+            records.renewing(registers, job, client, every_s),
+            surveying(core, client, lambda _: None) as survey,
+        ):
+            trouble = await (_collect(survey) if job == "gc" else _scrub(survey, client))
+            for line in litter_lines(loaded, survey.litter):
+                log.warning("%s", line)
+            return trouble
+
+    try:
+        trouble = run_as(loaded, client, _WAIT_S, lambda _: None, work)
+    except Exception as error:
+        trouble = _cause(error)
+    if trouble is None:
+        raise LocalError("it was interrupted")
+    if trouble:
+        log.warning("%s failed: %s", job, trouble)
+    return _with_registers(loaded, client, lambda registers: records.note_end(registers, job, client, began, trouble))
+
+
+async def _require_same_file(core: QuClient) -> None:
+    """With an older file a run could ignore a longer grace, and with a newer one a commit could outlast a shorter."""
+    others: list[int] = []
+
+    async def ask(server: int) -> None:
+        if version_of(await core.server_status(server, PATIENCE_S)) not in (None, core.cluster.version):
+            others.append(server)
+
+    async with trio.open_nursery() as nursery:
+        for server in range(core.cluster.n):
+            nursery.start_soon(ask, server)
+    if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
+        raise LocalError(
+            f"replicas go by another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "
+            f"which has version {core.cluster.version}: bring the newest one to all machines, and reload"
+        )
+
+
+async def _has_never_had_files(core: QuClient) -> bool:
+    """So it is when all replicas have lost their data.  Blocks that are there then belong to a dump."""
+    (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
+    header = dict(top.result[0]).get(DIRECTORY_ROW) if top is not None and top.ok else None
+    return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
+
+
+async def _collect(survey: Survey) -> str:
+    await _require_same_file(survey.core)
+    if await _has_never_had_files(survey.core):
+        log.info("gc: 0 files, and there never were any: no block is taken for garbage")
+        return ""
+    done = await collect(survey, int(survey.core.cluster.times.gc_grace_s * 1e9))
+    freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
+    log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
+    return done.undone()
+
+
+async def _scrub(survey: Survey, client: str) -> str:
+    done = await Scrub(survey).run()
+    await post_scrub(survey.holders.blocks, client, done, quick=False)
+    log.info("scrub: %s in %s; %d mended", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
+    return done.undone()
+
+
+def _with_registers(loaded: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
+    async def run() -> T:
+        async with open_registers(loaded, client=client) as registers:
+            with trio.move_on_after(_WAIT_S):
+                return await work(registers)
+        raise LocalError("too few replicas answer; see: qunfs status")
+
+    return trio.run(run)
+
+
+def _cause(error: Exception) -> str:
+    inner = main_error(error)
+    if not is_expected(inner) and not isinstance(inner, sqlite3.Error):
+        log.error("this is a bug", exc_info=error)
+    return in_words(inner) or type(inner).__name__
+
+
+def main(directory: str, client: str, job: str, parent: str) -> int:
+    """The exit code."""
+    end_with(int(parent))
+    signal.pthread_sigmask(signal.SIG_SETMASK, [signal.SIGINT])  # a terminal means the parent
+    dump_on_signal()
+    log_to_standard_error()
+    try:
+        loaded = taken.checked(cluster.load(directory))
+        print(json.dumps([period_s(loaded, job), look(loaded, client, job)]))
+    except Exception as error:
+        log.error("%s is put off: %s", job, _cause(error))
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

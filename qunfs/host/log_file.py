@@ -1,0 +1,72 @@
+"""Keeps a log in ``DIR/log`` bounded, and follows when logrotate or another process has renamed it.
+
+The log is the process's standard error, so that its last words get there too.  A replica shares it with its block
+server.  Any other standard error, such as the journal, is left to whoever has set it up.
+"""
+
+import contextlib
+import fcntl
+import os
+import re
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import give_to_owner
+
+LIMIT_VARIABLE: Final = "QUNFS_LOG_MB"
+MEGABYTES: Final = 10
+OLDER_KEPT: Final = 3
+
+
+class _LogFile:
+    def __init__(self, path: Path) -> None:
+        self._folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)  # the cluster's directory may be moved
+        self._path = f"/proc/self/fd/{self._folder}/{path.name}"
+        given = os.environ.get(LIMIT_VARIABLE, "")
+        self._bytes_max = (int(given) if re.fullmatch("[0-9]{1,20}", given) else MEGABYTES) << 20
+
+    def tend(self) -> None:
+        with contextlib.suppress(OSError):  # another process is at it, or the disk is full: the next line tries again
+            if self._is_full():
+                self._rotate()
+        if not os.path.exists(self._path) or not os.path.samestat(os.stat(self._path), os.fstat(2)):
+            self._reopen()
+
+    def _is_full(self) -> bool:
+        return 0 < self._bytes_max <= os.stat(self._path).st_size
+
+    def _rotate(self) -> None:
+        fcntl.flock(self._folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        try:
+            if self._is_full():
+                for age in range(OLDER_KEPT - 1, 0, -1):
+                    with contextlib.suppress(FileNotFoundError):
+                        os.replace(f"{self._path}.{age}", f"{self._path}.{age + 1}")
+                os.replace(self._path, f"{self._path}.1")
+        finally:
+            fcntl.flock(self._folder, fcntl.LOCK_UN)
+
+    def _reopen(self) -> None:
+        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW
+        with open(os.open(self._path, flags, os.fstat(2).st_mode & 0o666), "ab") as fresh:
+            if os.path.sameopenfile(1, 2):
+                os.dup2(fresh.fileno(), 1)
+            os.dup2(fresh.fileno(), 2)
+        give_to_owner(Path(self._path))
+
+
+@cache
+def _own() -> _LogFile | None:
+    found = re.fullmatch(
+        r"((.*)/log/(?:server-|mount-|upkeep)[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL
+    )
+    return _LogFile(Path(found[1])) if found and Path(found[2], "cluster.toml").exists() else None
+
+
+def tend(_record: object = None) -> bool:
+    """To be called before a line is written.  As a filter of a logging handler it lets everything pass."""
+    with contextlib.suppress(OSError):
+        if (own := _own()) is not None:
+            own.tend()
+    return True

@@ -1,0 +1,141 @@
+"""Replicas that are behind on objects of which they are asked first: looked at again, and brought up to date.
+
+A new version that changes nothing is given to all replicas.  One that lacks the version before must fetch it for that,
+from the others, as it would for the next change that somebody makes.
+"""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
+from qunfs.own_types.ids import OWN_TYPE, is_own
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Removed, WrongType
+from qunfs.protocol.model.history import ZERO_TIMESTAMP, LogicalTimestamp
+from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object
+from qunfs.protocol.model.operation import Call, QueryUpdate
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.scan.census import Census
+from qunfs.scan.histories import TOGETHER, Replicas, histories_of
+from qunfs.scan.walk import SUPERUSER
+
+_AT_ONCE: Final = 16
+"""Updates under way together."""
+_SETTLE_S: Final = 5.0
+"""How long replicas may take to fetch what they lack until it is said that they still lack it."""
+_LOOK_S: Final = 0.2
+
+Due = dict[int, int]
+"""Per object the bitmap of the replicas that should have its newest version and have not."""
+
+
+def has_lost(server: int, status: Mapping[str, object]) -> bool:
+    """Whether a replica says that it has ever lost what it had accepted, or may have."""
+    lives = status.get("lives")
+    own = lives[server] if isinstance(lives, tuple | list) and server < len(lives) else None
+    return bool(status.get("accepted_loss")) or (isinstance(own, tuple | list) and len(own) > 0 and own[0] != 0)
+
+
+class Lagging:
+    """Looks again at what a census has noted."""
+
+    def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
+        self._core, self._replicas, self._quorums, self._census = core, replicas, quorums, census
+
+    async def still(self, objects: Iterable[int]) -> Due:
+        """Which replicas are behind on these now; one that does not answer is not."""
+        wanted, found = list(objects), {}
+        for start in range(0, len(wanted), TOGETHER):
+            for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
+                behind = self._behind(obj, heads)
+                if behind:
+                    found[obj] = behind
+        return found
+
+    async def _heads(self, objects: Sequence[int]) -> dict[int, dict[int, LogicalTimestamp]]:
+        """The newest version of each object at each replica that answers.  One that is behind is often slow, too."""
+        shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects, patient=True)
+        return {
+            obj: {server: history.head.src for server, history in histories.items()}
+            for obj, histories in zip(objects, shown, strict=True)
+        }
+
+    async def unseen(self, objects: Sequence[int], forgetful: int) -> list[int]:
+        """Those of some objects whose newest version so few hold that a quorum need not see it, and a client may have.
+
+        It can have been told of it only if those that hold it made a quorum with some that may have forgotten it;
+        else it is what contention has left.
+        """
+        found = []
+        for start in range(0, len(objects), TOGETHER):
+            for obj, heads in (await self._heads(objects[start : start + TOGETHER])).items():
+                newest = max(heads.values(), default=ZERO_TIMESTAMP)
+                holders = mask_of([server for server, lt in heads.items() if lt == newest])
+                may_count = self._quorums.contains_quorum(holders | forgetful)
+                if newest != ZERO_TIMESTAMP and may_count and not self._quorums.contains_repairable(holders):
+                    found.append(obj)
+        return found
+
+    def _behind(self, obj: int, heads: dict[int, LogicalTimestamp]) -> int:
+        holders: dict[LogicalTimestamp, int] = {}
+        for server, lt in heads.items():
+            holders[lt] = holders.get(lt, 0) | 1 << server
+        newest = max([lt for lt, mask in holders.items() if self._quorums.exceeds_malevolent(mask)], default=None)
+        if newest is None:
+            return 0
+        behind = 0
+        for server, lt in heads.items():
+            if lt < newest:
+                behind |= 1 << server
+        return behind & self._census.preferred(obj)
+
+    async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
+        """Have the replicas fetch what they lack; who still lacks what afterwards."""
+        await refresh(self._core, due, lambda done, of: on_progress(f"bringing replicas up to date: {done} of {of}"))
+        until = trio.current_time() + _SETTLE_S
+        left = await self.still(due)
+        while left and trio.current_time() < until:
+            await trio.sleep(_LOOK_S)
+            left = await self.still(left)
+        return left
+
+
+async def settle(core: QueryUpdate, obj: int) -> None:
+    """Decide all that is half done of an object.  A query would not: it leaves alone what too few replicas hold.
+
+    An update does so even if it fails, for a quorum must have nothing later than the established record that it runs
+    on.  So it does not matter which type a client has claimed, or whether the object was ever made or is removed.
+    """
+    other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
+    kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
+    with suppress(WrongType, Removed, OutcomeUnknown):
+        await core.update(Call("fsck.refresh", ((obj, kind),), pack(None), SUPERUSER, home=obj, everyone=True))
+
+
+async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[int, int], None]) -> None:
+    """Settle some objects, and give all replicas another version of them, which changes nothing."""
+    objects, done = list(ids), 0
+
+    async def one(obj: int) -> None:
+        nonlocal done
+        with suppress(OperationRefused):  # it makes no sense to them, which is another fault
+            await settle(core, obj)
+            done += 1
+            on_progress(done, len(objects))
+
+    for start in range(0, len(objects), _AT_ONCE):
+        async with trio.open_nursery() as nursery:
+            for obj in objects[start : start + _AT_ONCE]:
+                nursery.start_soon(one, obj)
+
+
+def by_server(due: Due, n: int) -> list[int]:
+    """How many objects each replica is behind on."""
+    counts = [0] * n
+    for mask in due.values():
+        for server in servers_of(mask):
+            counts[server] += 1
+    return counts

@@ -1,0 +1,110 @@
+"""Who has left what is of no use: updates and repairs that were not finished, and objects that never held anything.
+
+A record bears the number of the client that sent it.  What each replica shows is counted by itself, and a client is
+blamed for no more than a correct one has shown.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, Candidate, Kind
+from qunfs.protocol.model.lease import is_lease_object
+from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.scan.histories import TOGETHER, Histories, Replicas, histories_of
+
+SAMPLE: Final = 1024
+"""Of one client's objects in one list, so many are looked at closely."""
+_CLIENTS_MAX: Final = 4096
+"""In one list: a liar can invent any number."""
+
+
+class Litter:
+    """Collects evidence; :meth:`by_client` says what it amounts to."""
+
+    def __init__(self, replicas: Replicas, quorums: QuorumSystem) -> None:
+        self._replicas, self._quorums = replicas, quorums
+        self._counts: list[Counter[int]] = [Counter() for _ in range(quorums.n)]
+        """By replica and client: objects that the list shows to be useless."""
+        self._examined: list[dict[int, int]] = [{} for _ in range(quorums.n)]
+        """By replica and object: the client that the history shows to have littered."""
+        self._suspects: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(quorums.n)]
+        """By replica and client: objects that seem to be left unfinished."""
+
+    def listed(self, obj: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> None:
+        """What the lists of the servers ``heard`` say of an object."""
+        for server, (_, lt, present) in listings.items():
+            if lt.time == 1 and not present and not is_lease_object(obj):  # its first version, and nothing in it
+                self._count(server, lt.client)
+            elif (lt == ZERO_TIMESTAMP and not present) or self._lack(server, listings, heard):
+                suspects = self._suspects[server]
+                if len(suspects) < _CLIENTS_MAX and len(suspects[lt.client]) < SAMPLE:
+                    suspects[lt.client].append(obj)
+
+    def _lack(self, server: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
+        """Whether so many lists lack a server's version that no quorum had it."""
+        lt = listings[server].lt
+        behind = [other for other in heard if other not in listings or listings[other].lt < lt]
+        return lt != ZERO_TIMESTAMP and self._quorums.contains_repairable(mask_of(behind))
+
+    def _count(self, server: int, client: int) -> None:
+        counts = self._counts[server]
+        if client in counts or len(counts) < _CLIENTS_MAX:
+            counts[client] += 1
+
+    async def examine_listed(self, servers: Sequence[int]) -> None:
+        """Look closely at what the lists have made suspect, unless only liars may suspect its client."""
+        objects: set[int] = set()
+        for client in {client for suspects in self._suspects for client in suspects}:
+            accusers = [s for s in range(self._quorums.n) if client in self._suspects[s] or client in self._counts[s]]
+            if self._quorums.exceeds_malevolent(mask_of(accusers)):
+                objects.update(*[suspects.get(client, ()) for suspects in self._suspects])
+        await self.examine(sorted(objects), servers)
+
+    async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
+        """Count what is unfinished at two looks in a row: at one, it may be under way."""
+        for start in range(0, len(objects), TOGETHER):
+            some = objects[start : start + TOGETHER]
+            first = await self._unfinished(some, servers)
+            if first:
+                for obj, server, record in first & await self._unfinished(some, servers):
+                    self._examined[server][obj] = record.lt.client
+
+    async def _unfinished(self, objects: Sequence[int], servers: Sequence[int]) -> set[tuple[int, int, Candidate]]:
+        shown = await histories_of(self._replicas, self._quorums, servers, objects)
+        return {
+            (obj, server, history.latest)
+            for obj, histories in zip(objects, shown, strict=True)
+            for server, history in histories.items()
+            if self._is_unfinished(obj, history.latest, histories)
+        }
+
+    def _is_unfinished(self, obj: int, record: Candidate, histories: Histories) -> bool:
+        """A repairable set has a correct member of every quorum, which would show the record or what came of it."""
+        if record.kind is Kind.BARRIER:
+            without = [server for server, history in histories.items() if history.latest.lt <= record.lt]
+        else:
+            without = [s for s, one in histories.items() if one.head.src != record.src and one.floor(obj) < record.src]
+        return record != ZERO and self._quorums.contains_repairable(mask_of(without))
+
+    async def mistyped(self, objects: Sequence[int], servers: Sequence[int]) -> None:
+        """Count objects of another type than their ids say, which no correct client makes or changes."""
+        for start in range(0, len(objects), TOGETHER):
+            some = objects[start : start + TOGETHER]
+            shown = await histories_of(self._replicas, self._quorums, servers, some)
+            for obj, histories in zip(some, shown, strict=True):
+                for server, history in histories.items():
+                    self._examined[server][obj] = history.head.src.client
+
+    def by_client(self) -> dict[int, int]:
+        """By a client's number, how many objects it has littered at least."""
+        # the greater of the two, for an object may be in both
+        tallies = [counts | Counter(one.values()) for counts, one in zip(self._counts, self._examined, strict=True)]
+        found = {}
+        for client in sorted({client for tally in tallies for client in tally if client}):
+            shown = {server: tally[client] for server, tally in enumerate(tallies) if client in tally}
+            server = completing(self._quorums.exceeds_malevolent, sorted(shown, key=shown.__getitem__, reverse=True))
+            if server is not None:
+                found[client] = shown[server]
+        return found

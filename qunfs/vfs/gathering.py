@@ -1,0 +1,146 @@
+"""What the handlers need to know of gathered updates: which may wait, and when they must be at the replicas."""
+
+import contextlib
+import errno
+import logging
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import pyfuse3
+import trio
+
+from qunfs.delegation.holder import Mode
+from qunfs.driver.holder import HoldingClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.ids import is_file
+from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.protocol.model.lease import belongs_to
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.journal import NAME, JournalFile
+
+T = TypeVar("T")
+
+log = logging.getLogger(__name__)
+
+FINAL_FLUSH_S: Final = 5.0
+"""How long an ending mount tries to send what it has gathered; the next mount sends the rest."""
+RETURN_S: Final = 0.5
+"""The same if only its lease is left, which others can wait out."""
+RECOVER_S: Final = 30.0
+"""How long a new mount waits for the updates that the last one has left; then they are sent while it serves."""
+
+_UNLINKING: Final = ("dir.remove", "dir.rename")
+
+
+class Gathering:
+    """Of a mount with a client that holds delegations; without one, nothing is ever gathered."""
+
+    def __init__(self, client: HoldingClient | None = None, mode: Mode = Mode.NONE) -> None:
+        self._client = client
+        self.joins_changes: Final = mode is Mode.WRITE_THROUGH
+        """Whether only the changes of open files are gathered, until they are closed."""
+        self._reported = 0
+
+    @property
+    def refused(self) -> int:
+        """How many acknowledged updates did not take effect as they were."""
+        return 0 if self._client is None else self._client.holder.sender.refused
+
+    @property
+    def spared(self) -> Collection[int]:
+        """The objects of those that took no effect at all."""
+        return () if self._client is None else self._client.holder.sender.spared
+
+    def is_unsent(self, obj: int) -> bool:
+        """Whether an object has gathered updates."""
+        return self._client is not None and obj in self._client.holder.backlog.last_of
+
+    @contextlib.contextmanager
+    def deferring(self, obj: int) -> Iterator[None]:
+        """Within the block, changes of a file's attributes may be gathered."""
+        deferred = [] if self._client is None else self._client.holder.deferred
+        deferred.append(obj)
+        try:
+            yield
+        finally:
+            deferred.remove(obj)
+
+    def holds_up_close(self, obj: int) -> bool:
+        """Whether a file has gathered changes that must be at the replicas when it is closed."""
+        return self.joins_changes and self.is_unsent(obj)
+
+    async def flush(self) -> None:
+        """Wait until the replicas have all that was acknowledged."""
+        if self._client is not None and self._client.holder.backlog.entries:
+            await self._client.flush()
+
+    async def sync(self) -> None:
+        """The same, and EIO if they have refused some of it since the last call."""
+        await self.flush()
+        if self.refused != self._reported:
+            self._reported = self.refused
+            raise pyfuse3.FUSEError(errno.EIO)
+
+    async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
+        """Make an update of an object that does no harm if repeated, and return an answer that the replicas share."""
+        while True:
+            refused = self.refused
+            answer = await update()
+            if self.is_unsent(obj):
+                await self.flush()
+            if self.refused == refused:
+                return answer
+
+    def afterwards(self, obj: int, action: Callable[[], None]) -> None:
+        """Do something once the replicas have all updates of an object, and never if they have refused one."""
+        if self._client is None:
+            action()
+        else:
+            self._client.holder.afterwards(obj, action)
+
+    async def recover(self, service: MetadataService, contents: ContentStore) -> None:
+        """Before mounting: send what the last mount has left, and delete the contents of the files that it removes."""
+        if self._client is None:
+            return
+        updates = [entry.member for entry in self._client.holder.backlog.entries]
+        objects = {obj for update in updates if update.method in _UNLINKING for obj in update.objects}
+        own = Credentials(os.getuid(), os.getgid())
+        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds what stays
+            await self.flush()
+            for obj in filter(is_file, objects):
+                if (await service.getattr(own, obj)).status is nfsstat3.NFS3ERR_STALE:
+                    self.afterwards(obj, partial(contents.discard, obj))
+
+
+@contextlib.asynccontextmanager
+async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes) -> AsyncIterator[Gathering]:
+    """Use delegations and the journal of a locked contents folder within the block.  Raises LocalError."""
+    journal = JournalFile(folder)
+    backlog = journal.backlog()
+    if backlog.entries:
+        if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
+            raise LocalError(
+                f"contents folder {folder} holds unsent updates: mount it once as the client that used it, "
+                f"or remove {folder / NAME} to do without them"
+            )
+        log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
+    if client is None:
+        yield Gathering()
+        return
+    client.delegate(mode, tag, backlog)
+    try:
+        yield Gathering(client, mode)
+    finally:
+        seconds = FINAL_FLUSH_S if backlog.entries else RETURN_S
+        with trio.move_on_after(seconds, shield=True), contextlib.suppress(QunfsError):
+            await client.resign()
+        is_kept = journal.close(backlog.close())
+        if backlog.entries and is_kept:
+            log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), folder)
+        elif backlog.entries:
+            log.error("%d update(s) could be neither sent nor saved, and may be lost", len(backlog.entries))

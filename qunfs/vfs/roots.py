@@ -1,0 +1,180 @@
+"""The roots of open files: following what others commit, and committing on top of it (docs/guides/contents.md)."""
+
+import contextlib
+import errno
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from qunfs.base.recent import remember
+from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.vault import Vault
+from qunfs.driver.wall_clock import WALL
+from qunfs.fuse_client.errors import StatusError
+from qunfs.nfs.contents import CONTENTSres
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.files import Files, Handle, OpenFile
+
+ATTEMPTS: Final = 1024
+"""Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
+YIELD_EVERY: Final = 128
+"""Commits of one file after which a mount pauses.  A loser has to read before it tries again, so it would never win."""
+_YIELD_COMMITS: Final = 8
+_YIELD_MAX_S: Final = 1.0
+_CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
+"""A larger commit is part of a stream, and would only push other blocks out of the cache."""
+
+
+def is_replicated(file: OpenFile) -> bool:
+    """Whether a file's contents are in blocks, or are going to be."""
+    store = file.known.store
+    return store == REPLICATED or (not store and file.draft is not None)
+
+
+class Roots:
+    """Methods raise StatusError and OSError."""
+
+    def __init__(
+        self, service: MetadataService, contents: ContentStore, files: Files, vault: Vault, void: Callable[[int], None]
+    ) -> None:
+        self._service, self._contents, self._files, self._vault, self._void = service, contents, files, vault, void
+        self._paged: OrderedDict[int, Version] = OrderedDict()
+        """The version of which the kernel has pages, where it is certain that it has no others."""
+        self._commits: OrderedDict[int, int] = OrderedDict()
+        files.on_gone.extend([lambda obj: self._paged.pop(obj, None), lambda obj: self._commits.pop(obj, None)])
+
+    def draft_of(self, file: OpenFile) -> Draft:
+        """Of a replicated file.  Local contents that are still open have been truncated away."""
+        if file.draft is None:
+            file.has_lost_writes = file.dirty
+            file.lose_contents()
+            file.draft = Draft(self._vault)
+        return file.draft
+
+    async def follow(self, file: OpenFile, who: Credentials) -> bool:
+        """Learn the present attributes, and lay the draft over the present root; whether that could be had."""
+        obj, asked = file.object, self._files.cache.now()
+        status, attributes, root = await self._ask(obj, who)
+        if attributes is None:
+            self._files.check_itself(status, obj)
+            return False
+        before = self._files.cache.newest(obj)
+        self._files.learn(attributes, asked)
+        if before is not None and before[0].ctime < attributes.ctime:
+            self._void(obj)
+        if status is not nfsstat3.NFS3_OK:
+            return False
+        if file.draft is not None or self._belongs_in_blocks(file, attributes):
+            self._rebase(file, Version(root, attributes.size), attributes.ctime)
+        return True
+
+    async def has_moved_on(self, file: OpenFile, who: Credentials, base: Version, error: OSError) -> bool:
+        """Whether an error may only mean that an outdated version was collected; the draft has a newer one then."""
+        if error.errno != errno.EIO or file.removed:
+            return False
+        return await self.follow(file, who) and self.draft_of(file).base != base
+
+    async def _ask(self, obj: int, who: Credentials) -> CONTENTSres:
+        """In the owner's name if need be: a descriptor outlasts a chmod, and a writer needs the old blocks too."""
+        result = await self._service.contents(who, obj)
+        seen = result.obj_attributes
+        if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
+            with contextlib.suppress(OperationRefused):  # this client may not act for the owner
+                return await self._service.contents(Credentials(seen.uid, seen.gid), obj)
+        return result
+
+    def _belongs_in_blocks(self, file: OpenFile, attributes: fattr3) -> bool:
+        """A file without a store may have writes in the folder that a killed mount has not reported."""
+        if attributes.store:
+            return attributes.store == REPLICATED
+        return file.fd is None and not self._contents.has(file.object)
+
+    def _rebase(self, file: OpenFile, version: Version, ctime: int) -> None:
+        draft = self.draft_of(file)
+        if file.root_ctime is not None and (file.removed or ctime < file.root_ctime):
+            return
+        if version != draft.base:
+            draft.base = version
+            file.rebases += 1
+            if file.dirty and version != draft.stored:  # caches and make(1) go by the time, so a merge needs its own
+                file.mtime = max(self._files.now_ns(), WALL.after(max(ctime, file.mtime)))
+                self._void(file.object)
+        if self._paged.get(file.object) != version:
+            self.distrust_pages(file)
+        file.root_ctime = ctime
+
+    async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
+        """SETATTR with all that was written, and with ``new.size`` unless ``new.wrote``.  The lock is held."""
+        size = None if new.wrote else new.size
+        whole: dict[int, bytes] = {}
+        stored = self._files.now_ns()
+        has_time_of_write = new.wrote and new.mtime == file.mtime
+        for _ in range(ATTEMPTS):
+            asked = self._files.cache.now()
+            base, version = None, Version()
+            if size != 0:
+                draft = self.draft_of(file)
+                base = draft.base
+                try:
+                    version = await draft.store(size, cached=draft.weight <= _CACHED_BYTES_MAX, whole=whole)
+                except OSError as error:
+                    if await self.has_moved_on(file, who, base, error):
+                        continue
+                    raise
+            if has_time_of_write:
+                new = new._replace(mtime=file.mtime, when=new.when and file.mtime)
+            new = new._replace(size=version.size, store=REPLICATED, generation=None)
+            status, wcc = await self._service.commit(who, file.object, new, base, version.root, stored, guard)
+            if status is nfsstat3.NFS3_OK and wcc.after is not None:
+                self._committed(file, version, wcc.after, asked)
+                await self._let_others_commit(file.object, self._files.cache.now() - asked)
+                return
+            if status is not nfsstat3.RETRY:
+                self._files.check(status, file.object)
+            if not await self.follow(file, who):
+                raise StatusError(nfsstat3.NFS3ERR_ACCES)
+            if file.removed:
+                return
+            if self.draft_of(file).base == base:  # so it is the blocks that are too old
+                whole, stored = {}, self._files.now_ns()
+        raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+
+    def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
+        was_local = file.draft is None
+        self.draft_of(file).begin_at(version)
+        file.root_ctime = attributes.ctime
+        self._files.learn(attributes, asked)
+        if file.object in self._paged:
+            self._paged[file.object] = version
+        if was_local:
+            file.has_lost_writes = False  # this mount has truncated them away itself
+            with contextlib.suppress(OSError):  # qunfs fsck finds what stays
+                self._contents.discard(file.object)
+
+    async def _let_others_commit(self, obj: int, taken_s: float) -> None:
+        count = self._commits.get(obj, 0) + 1
+        remember(self._commits, obj, count)
+        if count % YIELD_EVERY == 0:
+            await trio.sleep(min(_YIELD_COMMITS * taken_s, _YIELD_MAX_S))
+
+    # --- the kernel's pages: size and mtime, by which it goes, can stay the same when the contents change ------------
+
+    def has_good_pages(self, file: OpenFile) -> bool:
+        """Whether the kernel may keep what it has of a file that is being opened."""
+        return file.draft is None or self._paged.get(file.object) == file.draft.base
+
+    def trust_pages(self, handle: Handle) -> None:
+        """A handle ends.  Its open has dropped any bad pages, which is certain only now."""
+        file = handle.file
+        if file.draft is not None and handle.rebases == file.rebases:
+            remember(self._paged, file.object, file.draft.base)
+
+    def distrust_pages(self, file: OpenFile) -> None:
+        self._paged.pop(file.object, None)
