@@ -1,4 +1,4 @@
-"""A replica that lies, in the place of an honest one: ``python -m qunfs.adversary.malevolent DIR --server I --kind KIND``.
+"""A lying replica in an honest one's place: ``python -m qunfs.adversary.malevolent DIR --server I --kind KIND``.
 
 It has that replica's keys and data and runs the same protocol; only what it says, or what it remembers, is wrong.
 Liars of one kind tell the same lies, as colluding ones would.
@@ -28,7 +28,6 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows, StoreView
 from qunfs.protocol.store.versions import VersionStore
-
 
 # ---- what is wrong in replies
 

@@ -27,7 +27,8 @@ def load(
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
     off can be run again.  File contents are not in a dump: give the cluster the old contents folder, or for a trial
-    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see backup.md.
+    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see
+    docs/guides/backup.md.
 
     \b
     Example:

@@ -40,7 +40,7 @@ def fusermount(*words: str) -> subprocess.CompletedProcess[str]:
     """Run it.  Raises LocalError when it cannot be started."""
     command = ["fusermount3", *words]
     try:
-        return subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+        return subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
     except FileNotFoundError as error:
         raise LocalError("fusermount3 is missing; install the package fuse3") from error
     except OSError as error:
