@@ -17,6 +17,7 @@ OPTION_TYPES: Final = {
     "entry_timeout": float,
     "allow_other": bool,
     "nocto": bool,
+    "writeback": bool,
     "async": bool,
     "async_updates": bool,
     "nodeleg": bool,
@@ -28,6 +29,9 @@ OPTION_TYPES: Final = {
     "show_source": bool,
     **dict.fromkeys(KERNEL_FLAGS, bool),
 }
+WRITEBACK: Final = "async"
+"""What :func:`typed_options` calls ``writeback`` in any of its spellings, as it did in the releases."""
+_SPELLINGS: Final = {"writeback": WRITEBACK, "async_updates": WRITEBACK}
 _OPTION: Final = re.compile(r'[^,=]*="[^"]*"(?![^,])|[^,]+')
 """As for mount(8), a value in double quotes may have commas."""
 _UNDOES: Final = {"rw": "ro", "exec": "noexec", "atime": "noatime", "hard": "soft"}
@@ -61,13 +65,11 @@ def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dic
     for name in given:
         if name not in OPTION_TYPES:
             raise _unknown(name, [*OPTION_TYPES, *also])
-    typed = {name: _value_of(name, value) for name, value in given.items()}
-    if typed.pop("async_updates", False):
-        typed["async"] = True
-    if "async" in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
-        raise LocalError("-o async: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
-    if "async" in typed and ("sync" in typed or "dirsync" in typed):
-        raise LocalError("-o async: sends changes late, which sync and dirsync forbid; leave one out")
+    typed = {_SPELLINGS.get(name, name): _value_of(name, value) for name, value in given.items()}
+    if WRITEBACK in typed and ("nodeleg" in typed or 0 in (typed.get("attr_timeout"), typed.get("entry_timeout"))):
+        raise LocalError("-o writeback: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
+    if WRITEBACK in typed and ("sync" in typed or "dirsync" in typed):
+        raise LocalError("-o writeback: sends changes late, which sync and dirsync forbid; leave one out")
     if typed.get("timeo") == 0:
         raise LocalError("-o timeo=0: give tenths of a second, at least 1")
     return typed

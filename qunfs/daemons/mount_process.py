@@ -26,7 +26,7 @@ from qunfs.daemons.client_process import (
     stop_on_signals,
     tell_counts,
 )
-from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, typed_options
+from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.host import mounts, whereabouts
@@ -80,14 +80,14 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
     from qunfs.fuse_client.mount import MountOptions
 
     typed, usual = typed_options(request.options), MountOptions()
-    source = source_naming(request.contents) if "async" in typed else usual.fsname
+    source = source_naming(request.contents) if WRITEBACK in typed else usual.fsname
     return MountOptions(
         attr_timeout=typed.get("attr_timeout", usual.attr_timeout),
         entry_timeout=typed.get("entry_timeout", usual.entry_timeout),
         allow_other=True if "allow_other" in typed else None,
         revalidate="nocto" not in typed,
         fsname=str(request.cluster.directory) if "show_source" in typed else source,
-        delegations=Mode.NONE if "nodeleg" in typed else Mode.ASYNC if "async" in typed else Mode.WRITE_THROUGH,
+        delegations=Mode.NONE if "nodeleg" in typed else Mode.ASYNC if WRITEBACK in typed else Mode.WRITE_THROUGH,
         flags=frozenset(typed.keys() & KERNEL_FLAGS),
         patience=typed.get("timeo", TIMEO) / 10 if "soft" in typed else usual.patience,
     )

@@ -19,7 +19,7 @@ _FIGURES: Final[page.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates tried again."),
     "repairs_total": ("repairs", "Repairs of objects."),
-    "refused_updates_total": ("updates refused", "Updates acknowledged with -o async and then refused by replicas."),
+    "refused_updates_total": ("updates refused", "Updates acknowledged with -o writeback, then refused by replicas."),
     "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
     "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),
     "blocks_written_total": ("blocks_put", "Blocks stored."),

@@ -1,4 +1,4 @@
-"""A real mount with ``-o async`` is killed, stopped or cut off while it has changes that the replicas lack."""
+"""A real mount with ``-o writeback`` is killed, stopped or cut off while it has changes that the replicas lack."""
 
 import contextlib
 import errno
@@ -25,7 +25,7 @@ def site():
 
 @pytest.fixture(scope="module")
 def holder(site):
-    return site.mount("async", lingers=True)
+    return site.mount("writeback", lingers=True)
 
 
 @pytest.fixture(scope="module")
@@ -183,7 +183,7 @@ def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
 
 def test_a_full_contents_disk_stops_no_names(site, other, tmp_path):
     with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=256k", "tmpfs") as small:
-        mount = site.mount("async", lingers=True, contents=small / "odd, näme\\")
+        mount = site.mount("writeback", lingers=True, contents=small / "odd, näme\\")
         here = mount.delegated()
         (here / "before").mkdir()
         with refused(errno.ENOSPC):
@@ -205,7 +205,7 @@ def test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent(site, other, 
     subprocess.run(["mkfs.ext4", "-q", "-F", image, "16m"], check=True)
     with disk(tmp_path / "ext4", "-o", "loop,errors=remount-ro", image) as ext4:
         switch = switch_of(image)
-        mount = site.mount("async", lingers=True, contents=ext4 / "contents")
+        mount = site.mount("writeback", lingers=True, contents=ext4 / "contents")
         here = mount.delegated()
         (here / "d").mkdir()
         fsync(mount.journal)

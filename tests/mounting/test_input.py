@@ -101,7 +101,13 @@ def test_a_value_in_quotes_may_have_commas() -> None:
 
 def test_the_later_of_two_opposite_options_counts() -> None:
     assert typed_options(parse_options(["defaults,ro,soft,exec,user=ann", "rw,hard,noexec"])) == {"noexec": True}
-    assert typed_options(parse_options(["async_updates"])) == {"async": True}
+
+
+@pytest.mark.parametrize("spelling", ["writeback", "async", "async_updates"])
+def test_writeback_has_its_old_spellings_too(spelling: str) -> None:
+    assert typed_options(parse_options([spelling])) == {"async": True}
+    with pytest.raises(LocalError, match=r"^-o writeback: needs delegations"):
+        typed_options(parse_options([spelling, "nodeleg"]))
 
 
 @pytest.mark.parametrize("options", ["timeo=0", "timeo=1.5", "timeo", "ro=1", "async_updates,sync"])
