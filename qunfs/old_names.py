@@ -24,6 +24,7 @@ MOVED: Final = {
     "qunfs.bench.lying_blocks": "qunfs.adversary.lying_blocks",
     "qunfs.bench.mail": "qunfs.bench.postmark_trace",
     "qunfs.bench.malevolent": "qunfs.adversary.malevolent",
+    "qunfs.bench.malevolent_client": "qunfs.adversary.malevolent_client",
     "qunfs.bench.relentless": "qunfs.adversary.relentless",
     "qunfs.cli.asking": "qunfs.admin.asking",
     "qunfs.cli.block_access": "qunfs.daemons.block_access",

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.adversary import attacks, malevolent, relentless
+from qunfs.adversary.malevolent_client import may_be_attacked
 from qunfs.bench.attack_table import WORKS
 from qunfs.bench.attacked_client import Task, Work
 from qunfs.bench.counter import Tell, configuration
 from qunfs.bench.counter_client import FIRST_COUNTER
-from qunfs.bench.malevolent_client import may_be_attacked
 from qunfs.bench.measuring.clients import Clients, client_processes
 from qunfs.bench.measuring.document import Figures, record, significant
 from qunfs.bench.measuring.latencies import summary
@@ -249,7 +249,7 @@ def malevolent_clients(
     log = system.scratch / "attackers.log"
     try:
         for name in names:
-            command = [sys.executable, "-m", "qunfs.bench.malevolent_client", str(system.cluster.directory)]
+            command = [sys.executable, "-m", "qunfs.adversary.malevolent_client", str(system.cluster.directory)]
             command += ["--client", name, "--kind", attack.kind, "--target", str(target)]
             command += ["--seconds", str(seconds_max)]
             command += ["--rate", str(READERS_ROUNDS_PER_S)] if attack.by_readers else []

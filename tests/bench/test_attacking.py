@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.adversary import malevolent, relentless
-from qunfs.bench import attacking, malevolent_client
+from qunfs.adversary import malevolent, malevolent_client, relentless
+from qunfs.bench import attacking
 from qunfs.bench.attacked_client import FILES, PatientRecorder, _groups
 from qunfs.bench.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
 from qunfs.bench.measuring.closed_loop import Schedule, run_loops
@@ -86,7 +86,7 @@ def attacker(system: System, *words: str) -> "subprocess.Popen[str]":
     command = [
         sys.executable,
         "-m",
-        "qunfs.bench.malevolent_client",
+        "qunfs.adversary.malevolent_client",
         str(system.cluster.directory),
         "--client",
         "client-2",

@@ -1,4 +1,4 @@
-"""A client that attacks with valid keys: ``python -m qunfs.bench.malevolent_client DIR --client NAME --kind KIND``.
+"""A client that attacks with valid keys: ``python -m qunfs.adversary.malevolent_client DIR --client NAME --kind KIND``.
 
 It attacks only clusters that have been made for that (:func:`may_be_attacked`), on this machine's loopback whatever
 their file says, at a bounded rate and for a bounded time.
@@ -16,12 +16,12 @@ from typing import Final
 
 from qunfs import cluster
 from qunfs.adversary.attacks import KINDS, Attack
-from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
 from qunfs.net.stopping import Stopping
 from qunfs.net.tls import Peer
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 LOOPBACK: Final = "127.0.0.1"
@@ -118,7 +118,7 @@ class MalevolentClient:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Attack until the time is over or SIGTERM comes; the exit code.  The last line says what was done, as JSON."""
     parser = argparse.ArgumentParser(
-        prog="python -m qunfs.bench.malevolent_client",
+        prog="python -m qunfs.adversary.malevolent_client",
         description="Attack one counter of a cluster that was made to be attacked, as a client with valid keys.",
         epilog="`qunfs bench attack` makes such clusters, and starts this. Kinds: "
         + " ".join(f"{name}: {str(kind.__doc__).rstrip()}" for name, kind in KINDS.items()),
