@@ -9,10 +9,10 @@ import trio
 
 from qunfs.admin.asking import credentials_of
 from qunfs.admin.causes import cause_of
-from qunfs.block_server.answering import is_keeper
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.cluster import Client, Cluster
+from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT

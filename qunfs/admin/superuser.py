@@ -34,7 +34,7 @@ def superuser_of(loaded: "Cluster", name: str | None, changes: bool) -> "Client"
     from qunfs.protocol.model.errors import LocalError
 
     principal = loaded.client(name)
-    if principal.squash != "none" or principal.uids[0] > 0 or principal.gids[0] > 0:
+    if not principal.may_act_for_root:
         raise LocalError(
             f"client {principal.name} may not act for root (squash, uids and gids in cluster.toml): "
             "choose one that may with --client"

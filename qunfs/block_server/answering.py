@@ -8,20 +8,15 @@ from qunfs.block_server.store import BlockStore, log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, PUT, Request, Status, Verb
 from qunfs.blocks.placing import share_of
-from qunfs.cluster import Client
+from qunfs.cluster.model import Client, is_keeper
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
 _FOR_ALL: Final = (Verb.USAGE, Verb.HAS)
 
 
-def is_keeper(client: Client) -> bool:
-    """Whether a client could read and remove every file anyway.  A name is all that it takes to read a block."""
-    return client.rights == "rw" and client.squash == "none" and client.uids[0] == 0
-
-
 def may_ask(client: Client, request: Request) -> bool:
-    """Whether a client has the right to a request."""
+    """Whether a client has the right to a request.  Lists are not for all: a name is enough to read a block."""
     if request.kind == PUT:
         return client.rights == "rw"
     return request.kind == GET or request.detail in _FOR_ALL or is_keeper(client)

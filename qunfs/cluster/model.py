@@ -18,6 +18,7 @@ from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica import admission
 
 FILE_NAME: Final = "cluster.toml"
 CLIENTS_MAX: Final = 4096
@@ -81,6 +82,21 @@ class Client:
     gids: tuple[int, int] = (0, ID_MAX)
     quota_bytes: int | None = None
     """How much it may store of replicated contents, not counting copies."""
+
+    @property
+    def granted(self) -> admission.Rights:
+        """What it may do, as replicas take it."""
+        return admission.Rights(self.rights == "rw", admission.Squash(self.squash), self.uids, self.gids)
+
+    @property
+    def may_act_for_root(self) -> bool:
+        """Whether it can read every file."""
+        return admission.may_act_for_root(self.granted)
+
+
+def is_keeper(client: Client) -> bool:
+    """Whether a client is an admin client: one that may write as root, and so could remove every file anyway."""
+    return client.rights == "rw" and client.may_act_for_root
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,7 +27,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
 from qunfs.protocol.model.messages import Chore
-from qunfs.protocol.replica.admission import Rights, Squash
+from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
@@ -504,7 +504,7 @@ class Service:
 
 def _rights(cluster: Cluster) -> dict[int, Rights]:
     """What each client may do, by its number."""
-    return {c.index: Rights(c.rights == "rw", Squash(c.squash), c.uids, c.gids) for c in cluster.clients}
+    return {client.index: client.granted for client in cluster.clients}
 
 
 def _rebuild(cluster: Cluster, server: int) -> str:

@@ -12,9 +12,10 @@ from typing import Final
 
 import trio
 
+from qunfs.cluster.model import is_keeper
 from qunfs.driver.registers import Registers
 from qunfs.upkeep import notices
-from qunfs.upkeep.schedule import Record, may_keep, minute_or
+from qunfs.upkeep.schedule import Record, minute_or
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
@@ -26,7 +27,7 @@ async def read(registers: Registers, job: str) -> Record | None:
     notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
     if notice is None:
         return None
-    if not notice or not may_keep(registers.cluster.client(notice["client"])):
+    if not notice or not is_keeper(registers.cluster.client(notice["client"])):
         return Record(int(time.time()), runner="?")  # due at once, or any client could put the job off for ever
     record = Record(at=notice["at"], **{name: notice[name] for name in _SHAPE})
     return record._replace(since=min(record.since, record.at + 1))
@@ -35,7 +36,7 @@ async def read(registers: Registers, job: str) -> Record | None:
 async def current(registers: Registers, job: str, client: str) -> Record:
     """Like :func:`read`.  If there is none to go by, the first period begins now."""
     record = await read(registers, job) or Record(int(time.time()))
-    if not record.at and may_keep(registers.cluster.client(client)):
+    if not record.at and is_keeper(registers.cluster.client(client)):
         await write(registers, job, client, record)
     return record
 

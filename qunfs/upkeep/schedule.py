@@ -3,7 +3,7 @@
 import math
 from typing import Final, NamedTuple
 
-from qunfs.cluster import Client, Cluster
+from qunfs.cluster.model import Cluster, is_keeper
 
 JOBS: Final = ("gc", "scrub")
 _MINUTE_S: Final = 60.0
@@ -57,12 +57,7 @@ def minute_or(every_s: float) -> float:
     return min(_MINUTE_S, every_s)
 
 
-def may_keep(client: Client) -> bool:
-    """Whether a client may write, and act for root.  It could remove all files anyway, so its word on runs counts."""
-    return client.rights == "rw" and client.squash == "none" and client.uids[0] == client.gids[0] == 0
-
-
 def keeper_here(cluster: Cluster, preferred: str | None = None) -> str | None:
     """A client that may do the jobs and has its keys on this machine."""
-    here = [one.name for one in cluster.clients if may_keep(one) and cluster.client_directory(one.name).is_dir()]
+    here = [one.name for one in cluster.clients if is_keeper(one) and cluster.client_directory(one.name).is_dir()]
     return preferred if preferred in here else next(iter(here), None)

@@ -31,7 +31,7 @@ def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
     assert events == ["synced", bytes((PUT, Status.OK))]
 
 
-@pytest.mark.parametrize("limit", [{"rights": "ro"}, {"squash": "root"}, {"uids": (1, 99)}])
+@pytest.mark.parametrize("limit", [{"rights": "ro"}, {"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
 def test_a_limited_client_neither_lists_nor_collects(made, limit):
     client = replace(made.client(), **limit)
     assert [verb for verb in Verb if may_ask(client, Request(QUESTION, verb, []))] == [Verb.USAGE, Verb.HAS]

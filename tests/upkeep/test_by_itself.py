@@ -182,7 +182,7 @@ async def deleted_in_dry_run(user: User) -> int:
 def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
     shared: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(records, "may_keep", lambda client: client.name != "client-4")
+    monkeypatch.setattr(records, "is_keeper", lambda client: client.name != "client-4")
     fresh = Record(int(time.time()), has_run=True)
     assert record_of(shared.cluster, put=fresh, client="client-4").due(DAY) < time.time()
     assert record_of(shared.cluster, put=fresh._replace(since=1 << 60)).due(DAY) < time.time() + DAY + 2

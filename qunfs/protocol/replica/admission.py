@@ -104,12 +104,17 @@ def is_overdue(age_ns: int, limits: Limits) -> bool:
     return age_ns > 0 and age_ns > limits.commit_within_s * 1e9
 
 
+def may_act_for_root(rights: Rights) -> bool:
+    """Whether a client may use uid 0 together with gid 0."""
+    return rights.squash is _NO_SQUASH and rights.uids[0] == 0 and rights.gids[0] == 0
+
+
 def may_list(rights: Rights | None) -> bool:
     """Whether a client may ask which objects there are.
 
     It must be allowed to act for root: other clients learn ids only from directories that they may search.
     """
-    return rights is not None and rights.squash is _NO_SQUASH and rights.uids[0] == 0 and rights.gids[0] == 0
+    return rights is not None and may_act_for_root(rights)
 
 
 def may_hurry(rights: Rights | None) -> bool:
