@@ -58,7 +58,7 @@ MOVED: Final = {
     "qunfs.cli.which_mount": "qunfs.admin.which_mount",
     "qunfs.eager": "qunfs.driver.busy_polling",
     "qunfs.exception_groups": "qunfs.base.exception_groups",
-    "qunfs.figures": "qunfs.host.figures",
+    "qunfs.figures": "qunfs.host.metrics_channel",
     "qunfs.fsck.book": "qunfs.scan.namespace_database",
     "qunfs.fsck.census": "qunfs.scan.census",
     "qunfs.fsck.lagging": "qunfs.scan.lagging",

@@ -16,7 +16,7 @@ from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
 from qunfs.blocks import buffers
 from qunfs.cluster import Cluster
-from qunfs.host import figures
+from qunfs.host import metrics_channel
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -38,7 +38,7 @@ def run(
         service = BlockService(cluster, server, make_answerer(store, cluster.quorums))
         service.listen()
         if line is not None:
-            service.reactor.add_reader(line.fileno(), lambda: figures.answer(line, service.figures))
+            service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
         _announce(pid_file(cluster, server))
         buffers.keep_freed()
         priority.lower_process()

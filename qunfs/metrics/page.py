@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from prometheus_client import CollectorRegistry, Metric, ProcessCollector, generate_latest
 
-from qunfs.host.figures import Figures
+from qunfs.host.metrics_channel import Figures
 
 log = logging.getLogger("qunfs.metrics")
 

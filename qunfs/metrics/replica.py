@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from prometheus_client import Metric
 
 from qunfs.cluster import Cluster
-from qunfs.host.figures import Line, answer
+from qunfs.host.metrics_channel import Line, answer
 from qunfs.metrics import address, page
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
-"""A line from the thread that serves a page to an event loop, in this process or a child, that has the figures.
+"""How the thread that serves /metrics asks an event loop, in this process or a child, for its metrics.
 
-The loop is asked only when the page is.  It needs no locks, and a loop that hangs shows no figures instead of old ones.
+The loop is asked only when the page is.  It needs no locks, and a loop that hangs shows no metrics instead of old ones.
 """
 
 import contextlib
