@@ -101,7 +101,8 @@ class Check:
 
     async def _compare_replicas(self, book: Book, census: Census, report: Report) -> None:
         report.replicas = census.states
-        report.faults += await census.contradictions()
+        for obj, server, text in await census.contradictions():
+            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
         for server, why in sorted(census.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
         for server in sorted(census.skipped):

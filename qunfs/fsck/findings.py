@@ -4,6 +4,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from qunfs.scan.census import ReplicaState as ReplicaState
+
 FINDINGS_MAX: Final = 10_000
 """Faults of one kind that one check goes into: what a person or program reads, and memory holds.  The next check goes
 on where a repair has ended."""
@@ -69,24 +71,6 @@ class Fault:
     def key(self) -> tuple[Kind, int, int, bytes]:
         """What it is about, whatever was seen of it."""
         return self.kind, self.obj, self.where, self.name
-
-
-@dataclass(slots=True)
-class ReplicaState:
-    """What one replica holds, as compared with what more of them hold than can lie."""
-
-    server: int
-    answered: bool = False
-    objects: int = 0
-    behind: int = 0
-    """Objects of which it has an older version, or none: most of them because it was never asked."""
-    due: int = 0
-    """Those of them that it should have: it is one of the replicas that are asked first."""
-    ahead: int = 0
-    """Objects of which it has versions that nobody has completed."""
-    synchronised: int = 0
-    examples: list[str] = field(default_factory=list)
-    """Some of what it is behind on."""
 
 
 @dataclass(slots=True)

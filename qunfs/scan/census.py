@@ -10,11 +10,11 @@ a liar's, or full of what a client has sent to few replicas, and nobody can tell
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.fsck.findings import Fault, Kind, ReplicaState
 from qunfs.objects.ids import is_valid
 from qunfs.own_types.ids import FIRST_OWN, is_own
 from qunfs.protocol.model.errors import LocalError
@@ -46,6 +46,32 @@ _BUSY_S: Final = 0.05
 _PAGE: Final = DEFAULT_LIMITS.roll_entries_max
 _END: Final = (1 << 64) - 1
 """The last id."""
+
+
+@dataclass(slots=True)
+class ReplicaState:
+    """What one replica holds, as compared with what more of them hold than can lie."""
+
+    server: int
+    answered: bool = False
+    objects: int = 0
+    behind: int = 0
+    """Objects of which it has an older version, or none: most of them because it was never asked."""
+    due: int = 0
+    """Those of them that it should have: it is one of the replicas that are asked first."""
+    ahead: int = 0
+    """Objects of which it has versions that nobody has completed."""
+    synchronised: int = 0
+    examples: list[str] = field(default_factory=list)
+    """Some of what it is behind on."""
+
+
+class Contradiction(NamedTuple):
+    """A replica gives a version of an object another state than more replicas do than can lie."""
+
+    obj: int
+    server: int
+    text: str
 
 
 async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
@@ -284,9 +310,9 @@ class Census:
         if len(self.examples[server]) < EXAMPLES_MAX and is_valid(obj):
             self.examples[server].append(obj)
 
-    async def contradictions(self) -> list[Fault]:
+    async def contradictions(self) -> list[Contradiction]:
         """Those of the doubts that are there when looked at again."""
-        faults: list[Fault] = []
+        found: list[Contradiction] = []
         for obj, server in self.doubts:
             listings = await self.listings(obj)
             mine = listings.pop(server, None)
@@ -295,8 +321,8 @@ class Census:
             if mine is not None and self._quorums.exceeds_malevolent(mask_of(against)):
                 said = "that it is there" if mine.present else "that nothing is left of it"
                 text = f"replica {server} says of the newest version of this object {said}, unlike {against}"
-                faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
-        return faults
+                found.append(Contradiction(obj, server, text))
+        return found
 
     async def holders(self, obj: int) -> list[int]:
         """The replicas that hold an object in a later version than that of which more than can lie say it is gone."""
