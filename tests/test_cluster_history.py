@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.admin import members
 from qunfs.admin.older import older
+from qunfs.cli import members
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, bundling, changing, create, load, taken
 from qunfs.cluster.file import text_of

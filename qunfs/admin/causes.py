@@ -3,10 +3,7 @@
 import errno
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
-
-from qunfs.cli.screen import named, wrapped
+from typing import Final
 
 CLOCK: Final = "clock"
 _OTHER: Final = "unreachable"
@@ -20,7 +17,7 @@ _SIGNS: Final = {
     "malformed reply": "malformed message",
 }
 """What each cause looks like in the reason for which a connection has failed."""
-_REMEDIES: Final = {
+REMEDIES: Final = {
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
     "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else see who has its port",
@@ -33,15 +30,3 @@ _REMEDIES: Final = {
 def cause_of(reason: str | None) -> str:
     """Of a server that has not answered.  Without a reason, the connection or the question is still waiting."""
     return next((cause for cause, sign in _SIGNS.items() if re.search(sign, reason or "no answer")), _OTHER)
-
-
-def explanations(rows: Sequence[Mapping[str, Any]], noun: str = "replica") -> Iterator[str]:
-    """Lines about the silent ones among some servers: cause, what was seen, and remedy."""
-    silent = [row for row in rows if row.get("cause") not in (None, CLOCK)]
-    for cause in dict.fromkeys(row["cause"] for row in silent):
-        alike = [row for row in silent if row["cause"] == cause]
-        yield from wrapped(f"{named(noun, [row['server'] for row in alike])}: {cause}")
-        for row in alike if cause not in ("refused", "time-out") else ():
-            for part in re.split(r" (?=\(its )", row["reason"]):
-                yield from wrapped(part, "  ")
-        yield from wrapped(_REMEDIES.get(cause, ""), "  ")

@@ -9,7 +9,7 @@ import trio
 from qunfs.admin.causes import cause_of
 from qunfs.admin.disks import is_full
 from qunfs.admin.learners import figure, is_learning, is_whole
-from qunfs.cli.screen import named
+from qunfs.base.words import named
 from qunfs.driver.client import QuClient
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.cli.screen import named
+from qunfs.base.words import named
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.quorum import mask_of
 

@@ -1,7 +1,5 @@
 """``qunfs status --check``: one verdict, with the exit codes of monitoring plug-ins."""
 
-import json
-import os
 import traceback
 from collections.abc import Iterator
 from contextlib import suppress
@@ -14,6 +12,7 @@ import trio
 from qunfs import cluster
 from qunfs.admin import links, upkeep_health
 from qunfs.admin.asking import ask_all
+from qunfs.admin.cluster_status import Row, replica_rows
 from qunfs.admin.disks import is_full
 from qunfs.admin.learners import STARTING, is_learning, is_starting
 from qunfs.admin.older import forked, newest, version_of
@@ -21,10 +20,8 @@ from qunfs.admin.probing import probe_blocks, probe_names
 from qunfs.admin.suspects import suspects
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
+from qunfs.base.words import counted, in_words
 from qunfs.blocks.placing import copies
-from qunfs.cli.output import counted, in_words
-from qunfs.cli.replica_rows import Row, replica_rows
-from qunfs.cli.screen import plain
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
@@ -53,19 +50,13 @@ class Verdict(NamedTuple):
     problems: tuple[str, ...] = ()
 
 
-def check(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
-    """Print the verdict; the exit code."""
+def verdict(directory: Path, client: str | None, seconds: float) -> Verdict:
+    """Whatever goes wrong in the check itself gives UNKNOWN."""
     try:
         loaded = cluster.load(directory)
-        health, summary, problems = trio.run(_Check(loaded, loaded.client(client), seconds).run)
+        return trio.run(_Check(loaded, loaded.client(client), seconds).run)
     except Exception as error:  # even a bug must not end with 1, which says that the cluster works
-        health, summary, problems = Verdict(Health.UNKNOWN, _why_unknown(main_error(error)))
-    told = json.dumps({"health": health.name.lower(), "summary": summary, "problems": problems}, indent=2)
-    try:
-        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *problems])), flush=True)
-    except OSError:  # nor must a closed pipe, now or when the program ends
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-    return health.value
+        return Verdict(Health.UNKNOWN, _why_unknown(main_error(error)))
 
 
 def _why_unknown(error: BaseException) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from qunfs.admin.causes import cause_of
-from qunfs.cli.screen import named
+from qunfs.base.words import named
 
 _REASON_MAX: Final = 500
 

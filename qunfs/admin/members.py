@@ -6,11 +6,10 @@ without it, then the other replicas, and it comes last, when everybody knows its
 
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from qunfs.cli.output import Status, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -25,13 +24,8 @@ RECONNECT_SECONDS: Final = 0.5
 """For a client whose connection a replica has ended, to have another one before the next replica ends its own."""
 
 
-def directory_and(first: str, second: str | None) -> tuple[Path, str]:
-    """``DIR NAME``, or ``NAME`` alone in the cluster's directory."""
-    return (Path("."), first) if second is None else (Path(first), second)
-
-
-def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
-    """Have the replicas of this machine take over the file one after the other, and say which did; those that run.
+def reload_replicas(loaded: "Cluster", pause_s: float, show: Callable[[str], None]) -> list[int]:
+    """Have the replicas that run on this machine reload the file one after the other; their numbers.
 
     The one with the newest keys comes last.  Raises LocalError that names those which did not.
     """
@@ -40,26 +34,18 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
     running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
     running.sort(key=lambda server: _keys_made(loaded, server))
     refused: list[str] = []
-    status = Status()
-    try:
-        for place, server in enumerate(running):
-            if status.interactive:
-                status.show(f"{place} of {len(running)} replicas have taken it over")
-            try:
-                word = reloading.reload(loaded, server)
-            except LocalError as error:
-                refused.append(str(error))
-                continue
-            if word is not None and word.refused:
-                refused.append(f"server {server} goes on by version {word.version}: {word.refused}")
-            time.sleep(pause_s)
-    finally:
-        status.clear()
+    for place, server in enumerate(running):
+        show(f"{place} of {len(running)} replicas have taken it over")
+        try:
+            word = reloading.reload(loaded, server)
+        except LocalError as error:
+            refused.append(str(error))
+            continue
+        if word is not None and word.refused:
+            refused.append(f"server {server} goes on by version {word.version}: {word.refused}")
+        time.sleep(pause_s)
     if refused:
         raise LocalError("; ".join(refused))
-    if running:
-        go = "goes" if len(running) == 1 else "go"
-        say(f"{_replicas(sorted(running))} of this machine {go} by version {loaded.version}")
     return running
 
 
@@ -71,11 +57,11 @@ def _keys_made(loaded: "Cluster", server: int) -> float:
         return 0.0
 
 
-def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
+def await_mounts(loaded: "Cluster", server: int | None, seconds_min: float) -> "list[MountRecord]":
     """Wait until clients of this machine go by the file, and have reached a server if one is given.
 
-    Only mounts tell; others get ``seconds_min``.  Those that take too long are named; nothing fails, they do without
-    what they do not reach.
+    Only mounts tell; others get ``seconds_min``.  Those that take too long are returned; they do without what
+    they do not reach.
     """
 
     def is_behind(record: "MountRecord") -> bool:
@@ -86,11 +72,8 @@ def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: 
         behind = [record for record in _mounts(loaded) if is_behind(record)]
         waited = time.monotonic() - began
         if waited >= seconds_min and (not behind or waited > MOUNTS_SECONDS_MAX):
-            break
+            return behind
         time.sleep(0.1)
-    for record in behind:
-        what = "goes by an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
-        say(f"{record.mountpoint} {what}; its log says why: {record.log}")
 
 
 def _mounts(loaded: "Cluster") -> "list[MountRecord]":
@@ -182,16 +165,6 @@ def require_others(loaded: "Cluster", server: int) -> None:
         raise LocalError(
             f"operations would wait while server {server} gets other keys: {'; '.join(reasons)}. See: qunfs status "
             f"{shlex.quote(str(loaded.directory))}; --force does it all the same"
-        )
-
-
-def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
-    """Say who else has to get the file: nobody knows here whether a replica that does not run here runs elsewhere."""
-    others = [one for one in range(loaded.n) if one not in running and one != last]
-    if others:
-        say(
-            f"{_replicas(others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, bring "
-            f"{loaded.directory / 'cluster.toml'} there, then: qunfs reload"
         )
 
 

@@ -1,16 +1,18 @@
 """Starting this machine's replicas, with the checks that commands and programs share."""
 
+import logging
 import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from qunfs.base.paths import is_root_visiting
-from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
+
+log = logging.getLogger(__name__)
 
 
 def of_this_machine(loaded: "Cluster") -> tuple[list[int], list[int]]:
@@ -28,7 +30,11 @@ def of_this_machine(loaded: "Cluster") -> tuple[list[int], list[int]]:
 
 
 def start(
-    loaded: "Cluster", servers: Sequence[int], arguments: Sequence[str], on_listening: Callable[[int], None]
+    loaded: "Cluster",
+    servers: Sequence[int],
+    arguments: Sequence[str],
+    on_listening: Callable[[int], None],
+    warn: Callable[[str], None] = log.warning,
 ) -> list[int]:
     """Start replicas of this machine; those that have lost their data, and begin anew.
 
@@ -40,10 +46,10 @@ def start(
 
     def launch(some: Sequence[int]) -> None:
         if units.are_installed(loaded):
-            units.start(some)
+            units.start(some, warn)
             return
         if some and is_root_visiting(loaded.directory):
-            say(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
+            warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
 
     empty = [server for server in servers if not has_data(loaded, server)]
@@ -54,14 +60,6 @@ def start(
         lost = that_lost_data(loaded, empty)
     launch(empty)
     return lost
-
-
-def start_upkeep(loaded: "Cluster", metrics: str | None = None) -> None:
-    """Have gc and scrub run beside this machine's replicas, or say why they will not."""
-    from qunfs.admin import upkeep_beside
-
-    if (hindrance := upkeep_beside.start(loaded, metrics)) is not None:
-        say(hindrance)
 
 
 def has_lost_data(directory: Path, server: int) -> str:

@@ -1,30 +1,21 @@
 """What the commands have in common that work on a whole namespace: they act for root, and may take long."""
 
 import signal
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from qunfs.base.exception_groups import main_error
-from qunfs.base.system_errors import is_expected
-from qunfs.cli.output import Status, in_words, ways_out
-from qunfs.cli.streams import last_words
+from qunfs.base.words import ways_out
 
 if TYPE_CHECKING:
     from qunfs.cluster import Client, Cluster
     from qunfs.driver.client import QuClient
     from qunfs.nfs.service import MetadataService
 
-EXIT_INTERRUPTED: Final = 130
 
 OBJECTS_KEPT: Final = 16_384
 """Objects that the client remembers, some 3 KiB each: more than are on their way at a time.  Whoever goes through all
 of them comes back to none soon."""
 
-PROGRESS_AFTER_S: Final = 1.0
-PROGRESS_EVERY_S: Final = 1.0
-PROGRESS_LINES_EVERY_S: Final = 10.0
-"""Where each is a line of its own."""
 
 T = TypeVar("T")
 
@@ -78,7 +69,7 @@ def run_as(
         async def give_up() -> None:
             until = trio.current_time() + wait
             while trio.current_time() < until:
-                await trio.sleep(PROGRESS_EVERY_S)
+                await trio.sleep(1.0)
                 on_progress(core.waiting() or "waiting for the replicas' answers")
             raise no_answer(core)
 
@@ -111,34 +102,3 @@ def run_as(
 
     taken.checked(loaded)
     return trio.run(run)
-
-
-def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
-    """Show not every step, and none of what takes a moment only."""
-    next_at = time.monotonic() + after_s
-    every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
-
-    def on_progress(text: str) -> None:
-        nonlocal next_at
-        now = time.monotonic()
-        if now >= next_at:
-            next_at = now + every
-            progress.show(text)
-
-    return on_progress
-
-
-def not_done(error: BaseException, failed: int) -> int:
-    """Say why a command has not come to its end; the exit code for that, ``failed`` unless it was interrupted."""
-    import sqlite3
-    import traceback
-
-    inner = main_error(error)
-    if isinstance(inner, KeyboardInterrupt):
-        last_words("interrupted\n")
-        return EXIT_INTERRUPTED
-    if is_expected(inner) or isinstance(inner, sqlite3.Error):
-        last_words(f"qunfs: {in_words(inner)}\n")
-    else:
-        last_words("".join(traceback.format_exception(error)))
-    return failed

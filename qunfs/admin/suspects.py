@@ -4,16 +4,12 @@ Mounts of this machine are believed.  A replica may lie about others: what it te
 tell it than can lie.
 """
 
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.cli.screen import wrapped
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 
 if TYPE_CHECKING:
-    from rich.table import Table
-
     from qunfs.cluster import Cluster
     from qunfs.host.mounts import MountRecord
 
@@ -84,32 +80,3 @@ def _findings_untrusted(value: object, n: int) -> Iterator[Finding]:
         server, name, times, first, last = told
         if name in known and 0 <= server < n and times > 0 and 0 <= first <= last < _LATEST_NS:
             yield Finding(server, known[name], False, times, first, last, "")
-
-
-def accusations(found: Sequence[Suspect]) -> Iterator[str]:
-    """The suspects for people, in lines that fit the screen."""
-    for suspect in found:
-        verdict = "proof of a lie" if suspect["proof"] else "under suspicion"
-        first, last = _clock(suspect["first"]), _clock(suspect["last"])
-        yield f"replica {suspect['server']}: {verdict}, since {first}, last {last}"
-        yield from wrapped(suspect["text"], "  ")
-        yield from wrapped(f"told by {suspect['told_by']}", "  ")
-
-
-def table(found: Sequence[Suspect]) -> "Table":
-    """The same as a wide table."""
-    from rich.table import Table
-    from rich.text import Text
-
-    shown = Table("replica", "", "evidence", "since", "last", "told by")
-    for suspect in found:
-        verdict = Text("proof", "bold red") if suspect["proof"] else Text("suspicion", "yellow")
-        times = (_clock(suspect["first"]), _clock(suspect["last"]))
-        shown.add_row(str(suspect["server"]), verdict, Text(suspect["text"]), *times, Text(suspect["told_by"]))
-    return shown
-
-
-def _clock(seconds: float) -> str:
-    """A time of today, or the date and the time."""
-    then, now = time.localtime(seconds), time.localtime()
-    return time.strftime("%H:%M:%S" if then[:3] == now[:3] else "%Y-%m-%d %H:%M", then)

@@ -4,16 +4,18 @@ Beside its unit a server would run as another user, without its sandbox and opti
 has failed again while its data is being moved.
 """
 
+import logging
 import os
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.cli.output import say
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
 
 _UNIT: Final = Path("/etc/systemd/system/qunfs-server@.service")
 _UPKEEP: Final = _UNIT.with_name("qunfs-upkeep.service")
@@ -29,10 +31,10 @@ def are_installed(cluster: Cluster) -> bool:
         return False
 
 
-def start(servers: Sequence[int]) -> None:
+def start(servers: Sequence[int], warn: Callable[[str], None] = log.warning) -> None:
     """Returns when they listen.  Raises LocalError."""
     if servers:
-        say(f"systemd starts {' '.join(_names(servers))}; only the SERVE_OPTIONS in /etc/default/qunfs apply")
+        warn(f"systemd starts {' '.join(_names(servers))}; only the SERVE_OPTIONS in /etc/default/qunfs apply")
         _systemctl("start", _names(servers))
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
-from qunfs.cli.output import counted
+from qunfs.base.words import counted
 from qunfs.host import mounts
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError

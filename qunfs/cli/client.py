@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.admin.members import RECONNECT_SECONDS, await_clients, directory_and, require_newest, take_over, tell_others
+from qunfs.admin.members import RECONNECT_SECONDS, require_newest
+from qunfs.cli.members import await_clients, directory_and, take_over, tell_others
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 

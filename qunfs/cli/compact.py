@@ -7,11 +7,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
+from qunfs.admin.cluster_status import ROOM, Row, replica_rows
+from qunfs.admin.superuser import run_as, superuser_of
+from qunfs.base.words import counted, named, size
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
-from qunfs.cli.output import Status, counted
-from qunfs.cli.replica_rows import ROOM, Row, replica_rows, room_cells
-from qunfs.cli.screen import columns, named, tell
+from qunfs.cli.output import Status
+from qunfs.cli.progress import not_done, rarely
+from qunfs.cli.replica_rows import room_cells
+from qunfs.cli.screen import columns, tell
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -101,12 +104,10 @@ def _row(before: Row, after: Row, left: dict[int, str]) -> Row:
 
 
 def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
-    from rich.filesize import decimal
-
     rows = outcome["replicas"]
-    cells = [(row["server"], *room_cells(row), decimal(row["bytes_freed"])) for row in rows]
+    cells = [(row["server"], *room_cells(row), size(row["bytes_freed"])) for row in rows]
     print(*columns(("replica", *ROOM, "freed"), cells, texts=1, needed=2 + len(ROOM)), sep="\n")
-    tell(f"freed {decimal(outcome['bytes_freed'])} in all")
+    tell(f"freed {size(outcome['bytes_freed'])} in all")
     left = [row for row in rows if row["left"]]
     for row in left:
         tell(f"replica {row['server']} {row['left']}")

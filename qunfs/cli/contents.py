@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.admin.litter import litter_objects
 from qunfs.admin.superuser import superuser_of
 from qunfs.cli.enable_contents import enable
-from qunfs.cli.litter import litter_objects
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
@@ -164,9 +164,10 @@ def push(
 
     Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
+    from qunfs.admin.contents import impatient
     from qunfs.blocks.vault import Vault
     from qunfs.cli import contents_reports as reports
-    from qunfs.cli.contents_work import impatient, run
+    from qunfs.cli.contents_work import run
     from qunfs.upkeep import pushing
 
     loaded, name = _replicated(directory, client, changes=not dry_run)

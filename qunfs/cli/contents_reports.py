@@ -5,10 +5,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from rich.filesize import decimal as size
-
-from qunfs.cli.litter import litter_lines
-from qunfs.cli.output import counted
+from qunfs.admin.litter import litter_lines
+from qunfs.base.words import counted, size
 from qunfs.cli.screen import columns
 
 if TYPE_CHECKING:

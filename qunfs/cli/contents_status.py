@@ -6,16 +6,16 @@ from contextlib import suppress
 from typing import Any
 
 import trio
-from rich.filesize import decimal as size
 
 from qunfs.admin.asking import ANSWER_SECONDS_MAX
-from qunfs.admin.causes import cause_of, explanations
+from qunfs.admin.causes import cause_of
 from qunfs.admin.suspects import Suspect, hearsay
 from qunfs.admin.upkeep_health import complaints, date, jobs_on
+from qunfs.base.words import counted, size
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
-from qunfs.cli.output import counted
+from qunfs.cli.replica_rows import explanations
 from qunfs.cli.screen import columns, tell
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers

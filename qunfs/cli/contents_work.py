@@ -1,63 +1,29 @@
-"""Runs the work of the commands on replicated contents: connections, the progress bar, errors."""
+"""Runs the work of the commands on replicated contents, with a progress bar."""
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
-import trio
 import typer
 
-from qunfs.admin.superuser import PROGRESS_LINES_EVERY_S, not_done, rarely, run_as
-from qunfs.admin.suspects import as_suspect, of_blocks
-from qunfs.base.exception_groups import main_error
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.sealing import Seal
-from qunfs.cli.output import Status, say, ways_out
+from qunfs.admin.contents import note_success, post_scrub, surveying
+from qunfs.admin.superuser import run_as
+from qunfs.cli.output import Status, say
+from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, not_done, rarely
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
-from qunfs.driver.registers import open_registers
-from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.protocol.model.evidence import Finding, Ground
-from qunfs.upkeep import notices, records, scrubbing
+from qunfs.old_names import attributes_of
+from qunfs.upkeep import scrubbing
 from qunfs.upkeep.collecting import Collected, collect
-from qunfs.upkeep.holders import Holders
-from qunfs.upkeep.inventory import Inventory
-from qunfs.upkeep.presence import suspects_to_tell
 from qunfs.upkeep.survey import Survey
 
+__getattr__ = attributes_of(__name__)
+
 _BAR_AFTER_S: Final = 2.0
-_BAR_WIDTH: Final = 24
-_POST_S: Final = 15.0
 
 T = TypeVar("T")
-
-
-def bar(what: str, done: int, total: int) -> str:
-    """A line of progress."""
-    if not total:
-        return what
-    filled = _BAR_WIDTH * min(done, total) // total
-    return f"[{'#' * filled:.<{_BAR_WIDTH}}] {done:,} of {max(done, total):,} {what}"
-
-
-@asynccontextmanager
-async def surveying(
-    core: QuClient, client: str, show: Callable[[str], None], source: Cluster | None = None
-) -> AsyncIterator[Survey]:
-    """``source``: another cluster to take missing blocks from.  Raises LocalError."""
-    async with AsyncExitStack() as stack:
-
-        async def connected(blocks: BlockClient) -> BlockClient:
-            await stack.enter_async_context(blocks.running())
-            return blocks
-
-        others = None if source is None else Holders(await connected(BlockClient(source)))
-        holders = Holders(await connected(BlockClient(core.cluster, client)), others)
-        seal, inventory = Seal(core.cluster.contents_key(client)), stack.enter_context(Inventory(core.cluster.n))
-        yield Survey(core, holders, seal, inventory, lambda *state: show(bar(*state)))
 
 
 def run(
@@ -91,21 +57,6 @@ def _progress() -> Iterator[Callable[[str], None]]:
     line.clear()
 
 
-@asynccontextmanager
-async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
-    """Raises LocalError when something waits for block servers for longer than this."""
-
-    async def watch() -> None:
-        while (waiting := blocks.waiting(wait)) is None:  # noqa: ASYNC110 - no event tells of it
-            await trio.sleep(0.5)
-        raise LocalError(f"{waiting}; give a longer --wait, {ways_out(blocks.cluster.directory)}")
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        yield
-        nursery.cancel_scope.cancel()
-
-
 def run_scrub(
     loaded: Cluster, client: str, wait: float, *, quick: bool, dry_run: bool = False, source: Cluster | None = None
 ) -> scrubbing.Scrubbed:
@@ -115,9 +66,9 @@ def run_scrub(
         began = time.time()
         done = await scrubbing.Scrub(survey, quick=quick, dry_run=dry_run).run()
         if not dry_run:
-            await post_scrub(survey.holders.blocks, client, done, quick)
+            await post_scrub(survey.holders.blocks, client, done, quick, say)
         if not (dry_run or quick or done.undone()):
-            await _note_success(loaded, client, "scrub", began)
+            await note_success(loaded, client, "scrub", began)
         return done
 
     return run(loaded, client, wait, work, source)
@@ -130,38 +81,7 @@ def run_gc(loaded: Cluster, client: str, wait: float, grace_s: int, dry_run: boo
         began = time.time()
         done = await collect(survey, grace_s * 10**9, dry_run)
         if not (dry_run or done.undone()):
-            await _note_success(loaded, client, "gc", began)
+            await note_success(loaded, client, "gc", began)
         return done
 
     return run(loaded, client, wait, work)
-
-
-async def _note_success(loaded: Cluster, client: str, job: str, began: float) -> None:
-    """A run by hand counts like any other.  If this fails, the next one only comes sooner."""
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
-        async with open_registers(loaded, client=client) as registers:
-            await records.note_end(registers, job, client, began)
-
-
-async def post_scrub(blocks: BlockClient, client: str, done: scrubbing.Scrubbed, quick: bool) -> None:
-    """Leave the outcome where status finds it."""
-    findings, now = blocks.findings(), time.time_ns()
-    for held in done.servers:
-        if held.trouble == scrubbing.WITHHOLDS:
-            findings.append(Finding(held.server, Ground.MISSING_BLOCKS, False, held.lacking, now, now, held.trouble))
-    suspects = suspects_to_tell(as_suspect(of_blocks(finding)) for finding in findings)
-    fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
-        async with open_registers(blocks.cluster, client=client) as registers:
-            await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
-        return
-    say("status will not know of this scrub: the replicas did not take its outcome")
-
-
-async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
-    """The part of fsck that is about blocks.  Whatever stops it, the rest of the report stands."""
-    try:
-        async with surveying(core, client, show) as survey:
-            scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
-    except* LocalError as errors:
-        report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))

@@ -11,10 +11,11 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
+from qunfs.admin.cluster_status import FIGURES
 from qunfs.bench.postmark import Phase, Result
 from qunfs.bench.postmark import Progress as PostmarkProgress
 from qunfs.cli.demo_story import Event
-from qunfs.cli.replica_rows import FIGURES, figures
+from qunfs.cli.replica_rows import figures
 
 ALWAYS_COUNTED: Final = ("operations", "queries", "updates", "repairs")
 """Counters of the client that are told even when they are zero."""

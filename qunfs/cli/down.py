@@ -2,8 +2,9 @@
 
 import shlex
 
+from qunfs.base.words import counted
 from qunfs.cli.options import ClusterDirectory
-from qunfs.cli.output import counted, say
+from qunfs.cli.output import say
 
 
 def down(directory: ClusterDirectory) -> None:

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
-from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
+from qunfs.admin.litter import litter_lines
+from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.paths import sync_directory
-from qunfs.cli.litter import litter_lines
+from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, counted, say
+from qunfs.cli.output import Status, say
+from qunfs.cli.progress import not_done, rarely
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient

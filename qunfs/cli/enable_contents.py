@@ -30,9 +30,10 @@ def enable(
 
     Exit codes: 0 on, 1 not on, or a server did not follow (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest, take_over, tell_others
-    from qunfs.admin.starting import start_upkeep
+    from qunfs.admin import upkeep_beside
+    from qunfs.admin.members import require_newest
     from qunfs.block_server.supervisor import require_running
+    from qunfs.cli.members import take_over, tell_others
     from qunfs.cluster import changing
     from qunfs.host import mounts
 
@@ -42,8 +43,8 @@ def enable(
     tell_of_contents(loaded)
     running = take_over(loaded)
     require_running(loaded, running)
-    if running:
-        start_upkeep(loaded)
+    if running and (hindrance := upkeep_beside.start(loaded)):
+        say(hindrance)
     tell_others(loaded, running)
     say(f"clients on other machines need the key and the new cluster.toml: qunfs bundle {where} --client NAME")
     for record in mounts.records(loaded):

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
-from qunfs.cli.litter import litter_lines, litter_objects
+from qunfs.admin.litter import litter_lines, litter_objects
+from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
+from qunfs.cli.progress import not_done, rarely
 from qunfs.cli.streams import flush_output
 from qunfs.old_names import attributes_of
 
@@ -97,7 +98,7 @@ def _run(
         opening = partial(open_folder, loaded)
         report = await Check(core, core, loaded.quorums, service, folder, repair, on_progress, opening).run()
         if loaded.replicates_contents:
-            from qunfs.cli.contents_work import check_copies
+            from qunfs.admin.contents import check_copies
 
             await check_copies(core, name, repair, on_progress, report)
         return report

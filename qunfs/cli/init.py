@@ -7,8 +7,9 @@ from typing import Annotated
 
 import typer
 
+from qunfs.base.words import counted
 from qunfs.cli.enable_contents import tell_of_contents
-from qunfs.cli.output import counted, say
+from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -8,7 +8,7 @@ import trio
 
 from qunfs.admin.asking import ANSWER_SECONDS_MAX, credentials_of
 from qunfs.admin.causes import cause_of
-from qunfs.cli.output import ways_out
+from qunfs.base.words import ways_out
 from qunfs.cli.screen import plain
 from qunfs.cluster import Client
 from qunfs.driver.client import QuClient

@@ -6,9 +6,11 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.admin.superuser import not_done, rarely, run_as, superuser_of
+from qunfs.admin.superuser import run_as, superuser_of
+from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, counted, say
+from qunfs.cli.output import Status, say
+from qunfs.cli.progress import not_done, rarely
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient

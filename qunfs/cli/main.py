@@ -11,7 +11,7 @@ from itertools import takewhile
 from qunfs.base.exception_groups import leaves
 from qunfs.base.garbage_collection import skip_at_exit
 from qunfs.base.system_errors import is_expected
-from qunfs.cli.output import in_words
+from qunfs.base.words import in_words
 from qunfs.cli.streams import accept_any_text, flush_output, last_words
 from qunfs.cli.streams import open_standard_streams as open_standard_streams
 from qunfs.host.task_dump import dump_on_signal

@@ -5,14 +5,14 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import IO, TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from qunfs.base.paths import open_log
 from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import say
-from qunfs.daemons.mount_reports import ANY_PATH, await_word
+from qunfs.cli.output import Status, say
+from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -115,3 +115,18 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
 
         reason = tail_of(request.log, logged).removeprefix("qunfs: ")
     raise LocalError(f"{request.mountpoint}: not mounted: {reason} (log: {request.log})")
+
+
+def await_word(reports: IO[str]) -> str | None:
+    """None when the mount works; else the reason, empty when the process ended without one."""
+    with Status() as status:
+        for line in reports:
+            word, _, text = line.rstrip("\n").partition(" ")
+            if word in (READY, FAILED):
+                return None if word == READY else text
+            if word == NOTE:
+                status.clear()
+                say(text)
+            else:
+                status.show(text)
+    return ""

@@ -1,6 +1,7 @@
 """Arguments and options that several commands share."""
 
 import math
+import os
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
@@ -64,3 +65,18 @@ MetricsAddress = Annotated[
         help="Serve /metrics for Prometheus there; on 127.0.0.1 unless a host is given.",
     ),
 ]
+
+
+def listen_on(address: str | None) -> None:
+    """For this process and those that it starts.  Raises typer's error for wrong usage."""
+    import ipaddress
+
+    from qunfs.cluster.model import LISTEN
+
+    if address is None:
+        return
+    try:
+        os.environ[LISTEN] = str(ipaddress.ip_address(address.strip().removeprefix("[").removesuffix("]")))
+    except ValueError:
+        why = f"{address!r}: give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
+        raise typer.BadParameter(why, param_hint="--listen") from None

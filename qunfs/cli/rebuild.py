@@ -5,11 +5,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.superuser import rarely, run_as, superuser_of
+from qunfs.admin.litter import litter_lines
+from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.exception_groups import main_error
-from qunfs.cli.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
+from qunfs.cli.progress import rarely
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def rebuild(
             _require_that_others_are_well(loaded, server, client, has_keys)
         _forget(loaded, server)
     if processes.replica_pid(loaded, server) is None and loaded.is_here(server):
-        start(loaded, [server], ["--durability", durability.value], lambda _: None)
+        start(loaded, [server], ["--durability", durability.value], lambda _: None, say)
     if not has_keys and loaded.is_here(server):
         say(
             f"server {server} runs, and learns what it lacks; how far it is can be seen where a client's keys are: "

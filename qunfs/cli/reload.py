@@ -33,7 +33,7 @@ def reload(
     Exit codes: 0 all that run have taken it over, 1 one has not (one line says why) or none runs, 2 wrong usage.
     """
     from qunfs import cluster
-    from qunfs.admin.members import take_over
+    from qunfs.cli.members import take_over
     from qunfs.cluster import changing, history, taken
 
     loaded = cluster.load(directory)

@@ -7,6 +7,10 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
+
 COLUMNS: Final = 80
 _GAP: Final = "  "
 _CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|$)")
@@ -70,8 +74,3 @@ def _set(cell: str, size: int, left: bool) -> str:
     if len(cell) > size:
         return f"{cell[: (size - 1) // 2]}~{cell[-(size // 2) :]}"
     return cell.ljust(size) if left else cell.rjust(size)
-
-
-def named(noun: str, numbers: Sequence[int]) -> str:
-    """``replica 1``, ``replicas 1, 4``."""
-    return f"{noun}{'s' if len(numbers) > 1 else ''} {', '.join(map(str, numbers))}"

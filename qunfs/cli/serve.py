@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
 
 
 def serve(
@@ -31,7 +31,6 @@ def serve(
 
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage.
     """
-    from qunfs.daemons.listening import listen_on
     from qunfs.daemons.serve_process import ServeRequest, be_replica
 
     listen_on(listen)

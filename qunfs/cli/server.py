@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.admin.members import await_clients, directory_and, require_newest, require_others, take_over, tell_others
+from qunfs.admin.members import require_newest, require_others
+from qunfs.cli.members import await_clients, directory_and, take_over, tell_others
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 

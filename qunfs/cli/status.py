@@ -1,6 +1,7 @@
 """``qunfs status``: what each replica and mount does."""
 
 import json
+import os
 import shlex
 import time
 from collections.abc import Sequence
@@ -10,14 +11,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from qunfs.admin import links
-from qunfs.admin.causes import explanations
+from qunfs.admin.cluster_status import FIGURES as FIGURES
+from qunfs.admin.cluster_status import NOT_RUNNING, ROOM, Row, faults_left, what_is_missing
+from qunfs.admin.cluster_status import replica_rows as replica_rows
+from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
-from qunfs.cli.output import Status, console, counted
-from qunfs.cli.replica_rows import FIGURES as FIGURES
-from qunfs.cli.replica_rows import NOT_RUNNING, ROOM, Row, faults_left, headline, room_cells, what_is_missing
+from qunfs.cli.output import Status, console
+from qunfs.cli.replica_rows import explanations, headline, room_cells
 from qunfs.cli.replica_rows import figures as figures
-from qunfs.cli.replica_rows import replica_rows as replica_rows
-from qunfs.cli.screen import columns, tell, tell_whole, wrapped
+from qunfs.cli.screen import columns, plain, tell, tell_whole, wrapped
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -55,9 +57,7 @@ def status(
     With --check: 0 healthy, 1 degraded, 2 down, 3 could not be checked.
     """
     if check:
-        from qunfs.admin import health
-
-        raise typer.Exit(health.check(directory, client, timeout, as_json))
+        raise typer.Exit(tell_verdict(directory, client, timeout, as_json))
     _tell_all(directory, client, as_json)
 
 
@@ -65,9 +65,10 @@ def _tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     from qunfs import cluster
     from qunfs.admin import unsent
     from qunfs.admin.asking import ask
+    from qunfs.admin.litter import litter_objects, littering, littering_lines
     from qunfs.admin.older import cut_off, newest, older
-    from qunfs.admin.suspects import accusations, suspects
-    from qunfs.cli.litter import litter_objects, littering, littering_lines
+    from qunfs.admin.suspects import suspects
+    from qunfs.cli.replica_rows import accusations
     from qunfs.host import mounts
 
     loaded = cluster.load(directory)
@@ -267,3 +268,16 @@ def _duration(seconds: float | None) -> str:
     if seconds is None:
         return "-"
     return time.strftime("%H:%M:%S", time.gmtime(seconds)) if seconds < 86400 else f"{seconds / 86400:.1f} days"
+
+
+def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
+    """Print what ``--check`` finds; the exit code."""
+    from qunfs.admin.health import verdict
+
+    health, summary, problems = verdict(directory, client, seconds)
+    told = json.dumps({"health": health.name.lower(), "summary": summary, "problems": problems}, indent=2)
+    try:
+        print(told if as_json else "\n".join(map(plain, [f"{health.name}: {summary}", *problems])), flush=True)
+    except OSError:  # a closed pipe must not change the exit code, now or when the program ends
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    return health.value

@@ -18,9 +18,10 @@ from rich.text import Text
 
 from qunfs.admin import links
 from qunfs.admin.asking import ask_all
+from qunfs.admin.cluster_status import FIGURES, Row, replica_rows
 from qunfs.admin.disks import is_full
 from qunfs.admin.learners import is_learning, is_starting
-from qunfs.cli.replica_rows import FIGURES, Row, headline, replica_rows
+from qunfs.cli.replica_rows import headline
 from qunfs.cli.screen import columns, wrapped
 from qunfs.cluster import Cluster
 from qunfs.daemons.client_process import RECORD_SECONDS

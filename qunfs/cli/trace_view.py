@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.which_mount import trace_address
-from qunfs.cli.output import counted, say
+from qunfs.base.words import counted
+from qunfs.cli.output import say
 from qunfs.cli.screen import columns, plain
 from qunfs.host import mounts
 from qunfs.net.local import is_trusted

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.admin.starting import has_lost_data, of_this_machine, start, start_upkeep
-from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress
-from qunfs.cli.output import Status, counted, say
+from qunfs.admin.starting import has_lost_data, of_this_machine, start
+from qunfs.base.words import counted
+from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
+from qunfs.cli.output import Status, say
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -46,8 +47,9 @@ def up(
     machine, 2 wrong usage.
     """
     from qunfs import cluster
+    from qunfs.admin import upkeep_beside
     from qunfs.cluster import taken
-    from qunfs.daemons.listening import listen_on, loopback_warnings
+    from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes
 
     listen_on(listen)
@@ -65,7 +67,7 @@ def up(
     arguments = ["--durability", durability.value, *(["--accept-loss"] if accept_loss else [])]
     arguments += ["--metrics", metrics.removesuffix("+") + "+"] if metrics else []
     try:
-        lost = start(loaded, missing, arguments, on_listening)
+        lost = start(loaded, missing, arguments, on_listening, say)
     finally:
         status.clear()
     listening = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
@@ -91,7 +93,8 @@ def up(
         try:
             _await_blocks(loaded, [server for server in here if server not in older])
         finally:
-            start_upkeep(loaded, metrics)
+            if hindrance := upkeep_beside.start(loaded, metrics):
+                say(hindrance)
 
 
 def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:

@@ -12,7 +12,7 @@ import trio
 
 from qunfs.admin.suspects import as_suspect, of_blocks
 from qunfs.base.exception_groups import main_error
-from qunfs.cli.output import in_words, ways_out
+from qunfs.base.words import in_words, ways_out
 from qunfs.cluster import FILE_NAME, Cluster, taken
 from qunfs.daemons.mount_reports import WAITING
 from qunfs.daemons.mount_versions import FileVersions

@@ -1,24 +1,9 @@
 """Where a server listens, if not at the address that others call, and when that address will not do."""
 
-import ipaddress
-import os
 import socket
 from collections.abc import Iterable, Iterator
 
-from qunfs.cluster.model import LISTEN, Cluster, is_loopback
-
-
-def listen_on(address: str | None) -> None:
-    """For this process and those that it starts.  Raises typer's error for wrong usage."""
-    import typer
-
-    if address is None:
-        return
-    try:
-        os.environ[LISTEN] = str(ipaddress.ip_address(address.strip().removeprefix("[").removesuffix("]")))
-    except ValueError:
-        why = f"{address!r}: give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
-        raise typer.BadParameter(why, param_hint="--listen") from None
+from qunfs.cluster.model import Cluster, is_loopback
 
 
 def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]:

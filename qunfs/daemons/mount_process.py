@@ -15,7 +15,6 @@ import trio
 from qunfs.admin.clocks import ask_for_clocks
 from qunfs.admin.unsent import REFUSED, source_naming
 from qunfs.base import garbage_collection
-from qunfs.cli.output import log_to_standard_error
 from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.daemons.client_process import (
     Announce,
@@ -30,6 +29,7 @@ from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, WRITEBACK, typed_op
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.host import mounts, whereabouts
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError

@@ -1,9 +1,8 @@
 """What the process behind a mount tells whoever started it: one word a line, and a text."""
 
 import contextlib
+import sys
 from typing import IO, Final
-
-from qunfs.cli.output import Status, say
 
 READY: Final = "ready"
 FAILED: Final = "failed"
@@ -23,27 +22,7 @@ class Announcer:
     def __call__(self, word: str, text: str = "") -> None:
         if self._pipe is None:
             if word != FAILED:  # that one ends the program, which prints it
-                say(text if word in (WAITING, NOTE) else f"{word} {text}".rstrip())
+                print(text if word in (WAITING, NOTE) else f"{word} {text}".rstrip(), file=sys.stderr, flush=True)
             return
         with contextlib.suppress(BrokenPipeError):  # the parent was interrupted
             self._pipe.write(f"{word} {text}\n")
-
-
-def await_word(reports: IO[str]) -> str | None:
-    """None when the mount works; else the reason, empty when the process ended without one."""
-    status = Status()
-    try:
-        for line in reports:
-            word, _, text = line.rstrip("\n").partition(" ")
-            if word == READY:
-                return None
-            if word == FAILED:
-                return text
-            if word == NOTE:
-                status.clear()
-                say(text)
-                continue
-            status.show(text)
-        return ""
-    finally:
-        status.clear()

@@ -18,7 +18,6 @@ from qunfs.admin.clocks import ask_for_clocks
 from qunfs.admin.unsent import REFUSED
 from qunfs.base import garbage_collection
 from qunfs.blocks.client import BlockClient
-from qunfs.cli.output import log_to_standard_error
 from qunfs.cluster import Cluster
 from qunfs.daemons.block_access import block_access
 from qunfs.daemons.client_process import (
@@ -34,6 +33,7 @@ from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
 from qunfs.fuse_client.errors import StatusError
 from qunfs.host import mounts, whereabouts
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService

@@ -6,9 +6,10 @@ import sys
 
 from qunfs import cluster
 from qunfs.base.system_errors import is_expected
+from qunfs.base.words import in_words
 from qunfs.block_server import process, supervisor
-from qunfs.cli.output import in_words, log_to_standard_error
 from qunfs.cluster import taken
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 
 

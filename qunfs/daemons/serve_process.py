@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from qunfs.cli.output import log_to_standard_error
 from qunfs.host import notifying
+from qunfs.host.log_file import log_to_standard_error
 
 if TYPE_CHECKING:
     from qunfs.block_server.supervisor import Supervisor

@@ -18,9 +18,9 @@ from typing import Final
 
 from qunfs import cluster
 from qunfs.block_server import priority
-from qunfs.cli.output import log_to_standard_error
 from qunfs.cluster import Cluster
 from qunfs.host import processes, whereabouts
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import LocalError

@@ -12,20 +12,20 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 import trio
-from rich.filesize import decimal as size
 
 from qunfs import cluster
+from qunfs.admin.contents import post_scrub, surveying
+from qunfs.admin.litter import litter_lines
 from qunfs.admin.older import version_of
 from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
+from qunfs.base.words import counted, in_words, size
 from qunfs.block_server.supervisor import end_with
-from qunfs.cli.contents_work import post_scrub, surveying
-from qunfs.cli.litter import litter_lines
-from qunfs.cli.output import counted, in_words, log_to_standard_error
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
@@ -119,7 +119,7 @@ async def _collect(survey: Survey) -> str:
 
 async def _scrub(survey: Survey, client: str) -> str:
     done = await Scrub(survey).run()
-    await post_scrub(survey.holders.blocks, client, done, quick=False)
+    await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
     log.info("scrub: %s in %s; %d mended", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
     return done.undone()
 

@@ -6,13 +6,16 @@ server.  Any other standard error, such as the journal, is left to whoever has s
 
 import contextlib
 import fcntl
+import logging
 import os
 import re
+import sys
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import give_to_owner
+from qunfs.host.throttle import Throttle
 
 LIMIT_VARIABLE: Final = "QUNFS_LOG_MB"
 MEGABYTES: Final = 10
@@ -70,3 +73,13 @@ def tend(_record: object = None) -> bool:
         if (own := _own()) is not None:
             own.tend()
     return True
+
+
+def log_to_standard_error() -> Throttle:
+    """Where the log of a process goes: "up" and "mount" let that be a file.  What keeps it short is returned."""
+    logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    throttle = Throttle()
+    for handler in logging.getLogger().handlers:
+        handler.addFilter(throttle)
+        handler.addFilter(tend)
+    return throttle

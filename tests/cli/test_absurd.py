@@ -14,9 +14,9 @@ import pytest
 
 from qunfs import cluster
 from qunfs.base.system_errors import is_expected
+from qunfs.base.words import in_words
 from qunfs.cli import fsck, main
 from qunfs.cli.main import run
-from qunfs.cli.output import in_words
 from qunfs.cluster import Cluster, changing
 from qunfs.host import mounts, processes, reloading
 from qunfs.protocol.model.errors import LocalError

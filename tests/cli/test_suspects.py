@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.suspects import as_suspect, suspects, table
+from qunfs.admin.suspects import as_suspect, suspects
+from qunfs.cli.replica_rows import table
 from qunfs.cli.status import figures, replica_rows
 from qunfs.cluster import Cluster
 from qunfs.host.mounts import MountRecord

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.cli.litter import littering, littering_lines
+from qunfs.admin.litter import littering, littering_lines
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.client import group

@@ -12,13 +12,13 @@ from typing import Any
 import trio
 from typer.testing import CliRunner
 
+from qunfs.admin.contents import surveying
 from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Vault
-from qunfs.cli.contents_work import surveying
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client

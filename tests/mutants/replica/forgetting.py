@@ -1,6 +1,6 @@
 """Broken rules of what the duplicate cache forgets, and of the limit on litter."""
 
-from qunfs.cli import litter as naming
+from qunfs.admin import litter as naming
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client import group, update
 from qunfs.protocol.model.quorum import ThresholdQuorums

@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from qunfs.cli.output import counted
+from qunfs.base.words import counted
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster

@@ -1,0 +1,49 @@
+"""What the commands that change cluster.toml say while the change is spread."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from qunfs.admin import members
+from qunfs.base.words import named
+from qunfs.cli.output import Status, say
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+
+
+def directory_and(first: str, second: str | None) -> tuple[Path, str]:
+    """``DIR NAME``, or ``NAME`` alone in the cluster's directory."""
+    return (Path("."), first) if second is None else (Path(first), second)
+
+
+def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = None) -> None:
+    """Say who else has to get the file: nobody knows here whether a replica that does not run here runs elsewhere."""
+    others = [one for one in range(loaded.n) if one not in running and one != last]
+    if others:
+        say(
+            f"{named('replica', others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, "
+            f"bring {loaded.directory / 'cluster.toml'} there, then: qunfs reload"
+        )
+
+
+def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
+    """Have the replicas that run on this machine reload the file; their numbers.  Raises LocalError."""
+    with Status() as status:
+        running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
+    if running:
+        go = "goes" if len(running) == 1 else "go"
+        say(f"{named('replica', sorted(running))} of this machine {go} by version {loaded.version}")
+    return running
+
+
+def await_clients(
+    loaded: "Cluster", server: int | None = None, *, seconds_min: float = members.NOTICED_SECONDS
+) -> None:
+    """Wait for the clients of this machine, and name the mounts that take too long."""
+    for record in members.await_mounts(loaded, server, seconds_min):
+        what = "goes by an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
+        say(f"{record.mountpoint} {what}; its log says why: {record.log}")

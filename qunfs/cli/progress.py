@@ -1,0 +1,54 @@
+"""What the commands that may take long show meanwhile, and when they fail."""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from qunfs.base.exception_groups import main_error
+from qunfs.base.system_errors import is_expected
+from qunfs.base.words import in_words
+from qunfs.cli.output import Status
+from qunfs.cli.streams import last_words
+
+EXIT_INTERRUPTED: Final = 130
+
+
+PROGRESS_AFTER_S: Final = 1.0
+
+
+PROGRESS_EVERY_S: Final = 1.0
+
+
+PROGRESS_LINES_EVERY_S: Final = 10.0
+"""Where each is a line of its own."""
+
+
+def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
+    """Show not every step, and none of what takes a moment only."""
+    next_at = time.monotonic() + after_s
+    every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
+
+    def on_progress(text: str) -> None:
+        nonlocal next_at
+        now = time.monotonic()
+        if now >= next_at:
+            next_at = now + every
+            progress.show(text)
+
+    return on_progress
+
+
+def not_done(error: BaseException, failed: int) -> int:
+    """Say why a command has not come to its end; the exit code for that, ``failed`` unless it was interrupted."""
+    import sqlite3
+    import traceback
+
+    inner = main_error(error)
+    if isinstance(inner, KeyboardInterrupt):
+        last_words("interrupted\n")
+        return EXIT_INTERRUPTED
+    if is_expected(inner) or isinstance(inner, sqlite3.Error):
+        last_words(f"qunfs: {in_words(inner)}\n")
+    else:
+        last_words("".join(traceback.format_exception(error)))
+    return failed
