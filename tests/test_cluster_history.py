@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.admin import members
 from qunfs.admin.older import older
-from qunfs.cli import members
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, bundling, changing, create, load, taken
 from qunfs.cluster.file import text_of
@@ -204,7 +204,7 @@ def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
     here = machine("here")
     running = changing.add_client(here, "new")
     edit(here, "mode = 0o755", "mode = 0o777")
-    monkeypatch.setattr(members, "take_over", lambda _: [successor(running).version])
+    monkeypatch.setattr("qunfs.cli.members.take_over", lambda _: [successor(running).version])
     with pytest.raises(LocalError, match="genesis cannot change; restore the file"):
         command("reload", here)
     (here / "cluster.toml").write_text(text_of(running))
