@@ -1,4 +1,4 @@
-"""The first release's name of ``qunfs.bench``, where the code is; see docs/decisions/0010."""
+"""The first release's name of ``qunfs.bench``, where the code is; see decisions.md, "One package"."""
 
 from qunfs.old_names import forward
 

@@ -2,7 +2,7 @@
 
 A server listens at a socket in its own directory beside its TCP address.  Whoever calls it looks there first and takes
 TCP when anything is amiss, so that nothing has to be set.  Both ends make sure that only the user they run as, or root,
-can be at the other: bytes pass as they are (docs/decisions/0008).
+can be at the other: bytes pass as they are (decisions.md, "Unix sockets within a machine").
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""A correct server is not blamed for what others do or did (protocol.md, "Evidence, and whom to ask last").
+"""A correct server is not blamed for what others do or did (protocol.md, "Evidence").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

@@ -1,5 +1,5 @@
-"""A rebuild loses nothing that is established, and establishes nothing that has lost (protocol.md, "Learning
-anew").
+"""A rebuild loses nothing that is established, and establishes nothing that has lost (protocol.md,
+"Rebuilding").
 
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.  Four servers of which
 one may be faulty, quorums of three, where nothing else is said.

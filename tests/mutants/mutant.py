@@ -12,7 +12,7 @@ class Mutant:
     name: str
     rule: str
     where: str
-    """Where the rule is stated: a section of docs/internals/protocol.md or of the paper."""
+    """Where the rule is stated: ``docs/PAGE.md, HEADING``, or ``paper`` and a place in it."""
     apply: Callable[[], None]
     """The patch point; what it breaks is its docstring."""
     killers: tuple[str, ...]

@@ -83,8 +83,16 @@ def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.Monke
     assert "the replacement of VersionStore.roll" in verdict.how
 
 
-def test_the_mutants_that_the_documentation_names_exist() -> None:
-    """A check of links: so does whatever else is written like a name in the code, and not like one in the paper."""
-    named = set(re.findall(r"`(?![cs]_)([a-z]+(?:_[a-z]+)+)`", (ROOT / "docs" / "protocol.md").read_text()))
-    sources = [path.read_text() for folder in ("qunfs", "tests") for path in (ROOT / folder).rglob("*.py")]
-    assert named - set(re.findall(r"\w+", "\n".join(sources))) == set()
+def _is_a_section(where: str) -> bool:
+    """Of the paper, or ``PAGE, HEADING``.  What follows in brackets or after a semicolon is for the reader."""
+    if where.startswith("paper "):
+        return True
+    page, _, section = re.split(r" \(|;", where)[0].partition(", ")
+    headings = re.findall(r"^#+ (.+?)(?: \(.*)?$", (ROOT / page).read_text(), re.MULTILINE)
+    return section.lower() in map(str.lower, headings)
+
+
+def test_each_mutant_names_the_section_that_states_its_rule() -> None:
+    assert not _is_a_section("docs/internals/protocol.md, no such rule")
+    assert not _is_a_section("docs/internals/protocol.md")
+    assert [where for where in sorted({each.where for each in MUTANTS.values()}) if not _is_a_section(where)] == []

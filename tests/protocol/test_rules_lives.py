@@ -1,4 +1,4 @@
-"""How a server begins and learns anew what it has lost (docs/internals/protocol.md, "Lives"), one rule at a time.
+"""How a server begins and learns anew what it has lost (protocol.md, "Incarnations"), one rule at a time.
 
 Server 0 begins; a test says what the other five, or ten, know.
 """

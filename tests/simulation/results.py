@@ -23,6 +23,7 @@ from tests.simulation.tally import PATHS, Tally, markdown
 from tests.simulation.world import Plan
 
 ROOT: Final = Path(__file__).parents[2]
+OUTPUT: Final = "build/simulation.md"
 KEPT_EVERY: Final = 500
 """Runs after which the counts are written, so that a run that is stopped loses little."""
 CONTROLS: Final = 100
@@ -44,7 +45,7 @@ def _arguments(argv: Sequence[str]) -> argparse.Namespace:
         "--add-to", type=Path, metavar="FILE", help="go on where the runs ended that this file has counted; it is kept"
     )
     parser.add_argument("--without-mutants", action="store_true", help="leave the mutants' table out")
-    parser.add_argument("--output", type=Path, default=ROOT / "docs/internals/testing.md", metavar="FILE")
+    parser.add_argument("--output", type=Path, default=ROOT / OUTPUT, metavar="FILE", help=f"default {OUTPUT}")
     return parser.parse_args(argv)
 
 
@@ -77,6 +78,7 @@ def main(argv: Sequence[str]) -> int:
     lines = [*_head(command, parts.commits), *_seeds(campaign, arguments.jobs), *_controls(controls)]
     if mutants:
         lines += ["", "## Mutants", "", *mutants.splitlines()]
+    arguments.output.parent.mkdir(parents=True, exist_ok=True)
     arguments.output.write_text("\n".join(lines) + "\n")
     caught = all(tally.violations for _, tally in controls)
     return 0 if all_killed and caught and not campaign.all.violations and not campaign.is_too_kind() else 1
@@ -117,7 +119,7 @@ def _head(command: str, commits: Sequence[str]) -> Iterator[str]:
         "",
         f"    {command}",
         "",
-        "The rules that are checked after every step are in [protocol.md](../protocol.md#what-watches-over-the-rules).",
+        "The rules that are checked after every step are in docs/internals/testing.md.",
         f"Code: {', '.join(commits)}, {'compiled' if qunfs.native.active() else 'as Python'}. Machine: {_machine()}.",
     )
 

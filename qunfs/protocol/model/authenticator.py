@@ -7,7 +7,7 @@ history as the issuer verifies by comparison with what it has computed for itsel
 pairs share and from every server's current life (:mod:`lives`), so MACs hold only between servers that agree on these.
 
 The key is a prefix of fixed length, not BLAKE2's key parameter, which would pad it to a block of its own: key and text
-are one block and one compression (docs/decisions/0001).
+are one block and one compression (docs/internals/decisions.md).
 """
 
 import struct

@@ -1,6 +1,6 @@
 """What a server that has lost its past may take over, judged by the histories that a quorum of the others shows.
 
-docs/internals/protocol.md, "Learning anew", has the argument.
+docs/internals/protocol.md, "Rebuilding", has the argument.
 """
 
 from collections.abc import Mapping

@@ -8,6 +8,8 @@ from tests.mutants.client._patches import leaves_unchanged, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
+COMPLAINTS = "docs/internals/protocol.md, complaints have two sides"
+CAREFUL_ROUNDS = "docs/internals/protocol.md, careful rounds"
 ALONE = "docs/internals/protocol.md, a client alone"
 
 RULES = "tests/protocol/test_rules_client.py"
@@ -21,7 +23,7 @@ def refusals_need_no_explanation() -> None:
     with_arguments(Trust.refused, servers=0)
 
 
-@mutant("one set explains disputes and silences", ALONE, f"{CARE}::test_one_set_explains_all")
+@mutant("one set explains disputes and silences", COMPLAINTS, f"{CARE}::test_one_set_explains_all")
 def silence_needs_no_explanation() -> None:
     """Silent liars are counted on."""
     with_arguments(Trust.refused, late=0)
@@ -33,13 +35,19 @@ def never_careful() -> None:
     returns(update_round._calls_for_care, False)
 
 
-@mutant("a careful round hears all servers", ALONE, f"{CARE}::test_complaints_after_a_quorum_has_accepted_count")
+@mutant(
+    "a careful round hears all servers", CAREFUL_ROUNDS, f"{CARE}::test_complaints_after_a_quorum_has_accepted_count"
+)
 def careful_rounds_end_at_a_quorum() -> None:
     """Liars end a round before their victims complain."""
     returns(UpdateRound._hears_the_rest, False)
 
 
-@mutant("a careful round teaches even if accepted", ALONE, f"{CARE}::test_complaints_after_a_quorum_has_accepted_count")
+@mutant(
+    "a careful round teaches even if accepted",
+    CAREFUL_ROUNDS,
+    f"{CARE}::test_complaints_after_a_quorum_has_accepted_count",
+)
 def accepted_rounds_teach_nothing() -> None:
     """Complaints count only when no quorum accepts."""
     wrap(
@@ -48,7 +56,9 @@ def accepted_rounds_teach_nothing() -> None:
     )
 
 
-@mutant("a careful COPY builds on the barrier's replies", ALONE, f"{CARE}::test_a_copy_follows_its_barrier_at_once")
+@mutant(
+    "a careful COPY builds on the barrier's replies", CAREFUL_ROUNDS, f"{CARE}::test_a_copy_follows_its_barrier_at_once"
+)
 def reads_between_barrier_and_copy() -> None:
     """Liars can take a barrier back when they are read."""
     leaves_unchanged(repair._Progress.note_outcome, "_is_alone")
@@ -56,7 +66,7 @@ def reads_between_barrier_and_copy() -> None:
 
 @mutant(
     "a careful round waits for servers that fetch",
-    ALONE,
+    CAREFUL_ROUNDS,
     f"{EXCUSES}::test_the_bound_holds[left_out_liar_completes_the_quorum]",
 )
 def no_patience_with_fetching_servers() -> None:
@@ -64,13 +74,13 @@ def no_patience_with_fetching_servers() -> None:
     returns(UpdateRound.patience_s, 0.0)
 
 
-@mutant("an acceptance that cannot be built on is a refusal", ALONE, f"{CARE}::test_to_take_back_is_to_refuse")
+@mutant("an acceptance that cannot be built on is a refusal", COMPLAINTS, f"{CARE}::test_to_take_back_is_to_refuse")
 def taking_back_is_accepting() -> None:
     """Liars accept, and show something later."""
     returns(UpdateRound.taken_back, 0)
 
 
-@mutant("no inline repair while MACs are disputed", ALONE, f"{CARE}::test_no_inline_repair_while_disputed")
+@mutant("no inline repair while MACs are disputed", COMPLAINTS, f"{CARE}::test_no_inline_repair_while_disputed")
 def inline_repair_while_disputed() -> None:
     """Rounds are spent that teach nothing."""
     returns(Trust.disputed, False, inside=Planner._barrier_or_inline)
@@ -78,7 +88,7 @@ def inline_repair_while_disputed() -> None:
 
 @mutant(
     "complaints of left-out servers drop no histories",
-    ALONE,
+    COMPLAINTS,
     f"{CARE}::test_a_complaint_of_one_left_out_drops_no_history",
 )
 def left_out_servers_drop_histories() -> None:
@@ -96,7 +106,7 @@ def silence_in_reads_teaches_nothing() -> None:
 
 @mutant(
     "silence that nothing explains ends all doubts",
-    ALONE,
+    COMPLAINTS,
     "tests/protocol/test_server_choice.py::test_three_silences_that_nothing_explains_end_the_doubts",
 )
 def doubts_outlast_any_silence() -> None:
@@ -116,7 +126,7 @@ def left_out_servers_end_the_wait() -> None:
 
 @mutant(
     "only a complaint of another's shown history excuses",
-    ALONE,
+    COMPLAINTS,
     f"{EXCUSES}::test_the_bound_holds[complaint_of_own_mac]",
 )
 def any_complaint_excuses() -> None:
@@ -126,7 +136,7 @@ def any_complaint_excuses() -> None:
 
 @mutant(
     "to answer where correct servers accept is to refuse",
-    ALONE,
+    COMPLAINTS,
     f"{EXCUSES}::test_the_bound_holds[answer_in_place_of_acceptance]",
 )
 def any_answer_is_agreement() -> None:
@@ -147,14 +157,16 @@ def readers_stay_careful() -> None:
 
 
 @mutant(
-    "who is ahead must say so, and show it", ALONE, f"{RULES}::test_being_ahead_excuses_only_who_shows_it_with_macs"
+    "who is ahead must say so, and show it",
+    COMPLAINTS,
+    f"{RULES}::test_being_ahead_excuses_only_who_shows_it_with_macs",
 )
 def being_ahead_excuses_anything() -> None:
     """Liars that are ahead on one object stay in the view of another."""
     replace(UpdateRound.excused, lambda self: self.later | self.unknown)
 
 
-@mutant("to withhold MACs is to refuse", ALONE, f"{RULES}::test_who_withholds_macs_in_a_read_is_the_one_left_out")
+@mutant("to withhold MACs is to refuse", COMPLAINTS, f"{RULES}::test_who_withholds_macs_in_a_read_is_the_one_left_out")
 def macs_may_be_withheld() -> None:
     """Liars stay ahead with histories that no barrier can show."""
     returns(Trust.withheld, None)

@@ -8,7 +8,6 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 TURNS = "docs/internals/protocol.md, turns"
-NOBODY = "docs/internals/protocol.md, what nobody can do"
 
 TAKING = "tests/protocol/test_turns.py"
 BESIDE = f"{TAKING}::test_a_correct_client_has_its_share_beside_a_malevolent_one"
@@ -21,7 +20,7 @@ def nobody_asks_for_turns() -> None:
     returns(contention.lost, None)
 
 
-@mutant("who does not get on asks for turns", NOBODY, f"{SIEGE}[-b 1 --mode safety --workload siege]")
+@mutant("who does not get on asks for turns", TURNS, f"{SIEGE}[-b 1 --mode safety --workload siege]")
 def the_quickest_wins() -> None:
     """Whoever puts a barrier on an object in each round trip has it to itself."""
     returns(contention.lost, None)

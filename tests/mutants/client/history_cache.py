@@ -6,7 +6,7 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace
 
-CACHE = "docs/internals/protocol.md, MACs say who, to whom, and of what"
+CACHE = "docs/internals/protocol.md, what a MAC binds"
 
 RULES = "tests/protocol/test_rules_client.py"
 

@@ -9,7 +9,7 @@ from tests.mutants.client._patches import with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-TIMES = "docs/internals/protocol.md, the bound on time"
+LATE_TIMES = "docs/internals/protocol.md, late times"
 
 RULES = "tests/protocol/test_rules_client.py"
 CLOCKS = "tests/protocol/test_rules_clocks.py"
@@ -17,7 +17,7 @@ CLOCKS = "tests/protocol/test_rules_clocks.py"
 
 @mutant(
     "times are held against nobody",
-    TIMES,
+    LATE_TIMES,
     f"{RULES}::test_a_time_that_is_too_late_for_a_server_is_held_against_nobody",
 )
 def times_are_accusations() -> None:
@@ -30,7 +30,7 @@ def times_are_accusations() -> None:
 
 @mutant(
     "what slow clocks may refuse is shown last",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_what_slow_clocks_may_refuse_is_not_shown_when_there_is_another_quorum",
 )
 def late_times_are_shown() -> None:
@@ -40,7 +40,7 @@ def late_times_are_shown() -> None:
 
 @mutant(
     "what slow clocks may refuse is shown last",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_a_late_history_is_shown_when_there_is_no_other_way",
 )
 def late_times_are_never_shown() -> None:
@@ -50,7 +50,7 @@ def late_times_are_never_shown() -> None:
 
 @mutant(
     "what slow clocks may refuse is shown last",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_a_late_history_is_shown_when_there_is_no_other_way",
 )
 def late_times_are_never_shown_to_methods() -> None:
@@ -61,7 +61,7 @@ def late_times_are_never_shown_to_methods() -> None:
 
 @mutant(
     "each turn of doing without late times is longer",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_a_clock_that_goes_before_others_holds_an_object_up_for_that_long",
     f"{CLOCKS}::test_each_number_of_histories_to_do_without_gets_time_enough",
 )
@@ -72,7 +72,7 @@ def late_times_are_shown_ever_so_often() -> None:
 
 @mutant(
     "attempts that wait for clocks pause longer",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_few_attempts_are_made_while_clocks_catch_up",
 )
 def late_times_are_tried_as_often() -> None:
@@ -82,7 +82,7 @@ def late_times_are_tried_as_often() -> None:
 
 @mutant(
     "attempts that wait for clocks pause longer",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_where_others_are_in_the_way_pauses_are_no_longer",
 )
 def stretched_once_and_for_all() -> None:
@@ -92,7 +92,7 @@ def stretched_once_and_for_all() -> None:
 
 @mutant(
     "each turn of doing without late times is longer",
-    TIMES,
+    LATE_TIMES,
     f"{CLOCKS}::test_each_number_of_histories_to_do_without_gets_time_enough",
 )
 def other_objects_begin_late_times_anew() -> None:
@@ -102,7 +102,7 @@ def other_objects_begin_late_times_anew() -> None:
 
 @mutant(
     "no proof takes a history that every server refuses",
-    TIMES,
+    LATE_TIMES,
     f"{RULES}::test_a_proof_that_only_a_late_history_completes_is_none",
 )
 def late_times_are_evidence() -> None:

@@ -11,7 +11,6 @@ from tests.mutants.patching import replace, returns, wrap
 
 QUERIES = "docs/internals/protocol.md, the query rule"
 SNAPSHOTS = "docs/internals/protocol.md, snapshots"
-NOBODY = "docs/internals/protocol.md, what nobody can do"
 
 ANSWERING = "tests/protocol/test_query_rule.py"
 RULES = "tests/protocol/test_rules_queries.py"
@@ -161,7 +160,7 @@ def one_unanimous_read_is_a_snapshot() -> None:
     returns(QueryRound._is_second_read, True, inside=QueryRound._judgement)
 
 
-@mutant("a joint read is made twice", NOBODY, SLOW_MESSAGES)
+@mutant("a joint read is made twice", SNAPSHOTS, SLOW_MESSAGES)
 def one_joint_read_is_believed() -> None:
     """A quorum that agrees on several objects is believed at once, though it did not reply at one time."""
     returns(QueryRound._is_second_read, True)
@@ -179,7 +178,7 @@ def no_second_read_settles() -> None:
 
 @mutant(
     "large answers must match the digest",
-    QUERIES,
+    "docs/internals/protocol.md, smaller rules",
     f"{QUERYING}::test_when_the_long_answer_is_a_lie_everybody_is_asked_for_it_next",
 )
 def long_answers_unchecked() -> None:

@@ -9,6 +9,7 @@ from tests.mutants.client._patches import any_q_servers_will_do, replace_on_quor
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
+QUORUM_SYSTEMS = "docs/internals/protocol.md, quorum systems; paper 3.5"
 GROUPS = "paper 3.3, recursive thresholds"
 
 RULES = "tests/protocol/test_rules_groups.py"
@@ -39,7 +40,7 @@ def acceptances_by_number() -> None:
 
 @mutant(
     "preferred servers are a quorum",
-    "paper 3.5, preferred quorums",
+    QUORUM_SYSTEMS,
     f"{CLIENT}::test_a_round_trip_asks_one_quorum_and_no_server_more",
 )
 def preferred_by_number() -> None:
@@ -49,7 +50,7 @@ def preferred_by_number() -> None:
 
 @mutant(
     "preferred quorums share the work",
-    "paper 3.5, preferred quorums",
+    QUORUM_SYSTEMS,
     f"{CLIENT}::test_a_round_trip_asks_one_quorum_and_no_server_more",
 )
 def groups_keep_their_first_servers() -> None:
@@ -59,7 +60,7 @@ def groups_keep_their_first_servers() -> None:
 
 @mutant(
     "a silent server is replaced by one of its group",
-    "paper 3.5, preferred quorums and probing",
+    QUORUM_SYSTEMS,
     f"{QUORUMS}::test_another_server_of_the_same_site_takes_a_silent_one_s_place",
 )
 def replaced_by_anybody() -> None:
@@ -69,7 +70,7 @@ def replaced_by_anybody() -> None:
 
 @mutant(
     "servers are asked until a quorum may reply",
-    "paper 3.5, preferred quorums and probing",
+    QUORUM_SYSTEMS,
     f"{CLIENT}::test_a_silent_server_costs_one_request_and_a_silent_group_a_few",
 )
 def probing_by_number() -> None:
@@ -79,7 +80,7 @@ def probing_by_number() -> None:
 
 @mutant(
     "who is doubted leaves a quorum",
-    "docs/internals/protocol.md, evidence, and whom to ask last; paper 3.5",
+    "docs/internals/protocol.md, evidence; paper 3.5",
     f"{CLIENT}::test_explanations_of_bad_macs_leave_a_quorum",
 )
 def doubted_by_number() -> None:

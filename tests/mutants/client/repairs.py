@@ -9,8 +9,10 @@ from tests.mutants.client._patches import always, with_arguments
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-REPAIR = "docs/internals/protocol.md, a client alone; paper 3.4"
-NOBODY = "docs/internals/protocol.md, what nobody can do"
+FEW_VIEWS = "docs/internals/protocol.md, few views"
+CHAINS = "docs/internals/protocol.md, chains of candidates"
+SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
+REPAIR = "docs/internals/protocol.md, repair; paper 3.4"
 
 PLANS = "tests/protocol/test_rules_planning.py"
 SIEGE = "tests/simulation/test_siege.py::test_a_siege"
@@ -68,7 +70,7 @@ def one_view_only() -> None:
     returns(Planner._masks_by_latest, ())
 
 
-@mutant("a view for each latest record", NOBODY, f"{SIEGE}[-b 3 --mode liveness --workload siege]")
+@mutant("a view for each latest record", FEW_VIEWS, f"{SIEGE}[-b 3 --mode liveness --workload siege]")
 def views_are_tried_in_their_order() -> None:
     """A client tries the first of all quorums, and b servers are in each of them."""
 
@@ -92,51 +94,51 @@ def barriers_below_what_is_shown() -> None:
     )
 
 
-@mutant("a chain of candidates is cut where it is in the way", "docs/internals/protocol.md", SIBLINGS)
+@mutant("a chain of candidates is cut where it is in the way", CHAINS, SIBLINGS)
 def chains_are_read_as_a_whole() -> None:
     """A repair reads the objects of all candidates that overlap, more than a message may name."""
     returns(repair._fit_one_read, True)
 
 
-@mutant("a chain of candidates is cut where it is in the way", "docs/internals/protocol.md", LONG)
+@mutant("a chain of candidates is cut where it is in the way", CHAINS, LONG)
 def chains_are_followed() -> None:
     """The siblings of candidates that need not be repaired are asked for, and theirs."""
     siblings_are_repaired_for_themselves()
     with_arguments(repair_plan._needs_siblings, alone=False)
 
 
-@mutant("only candidates in the way are repaired", "docs/internals/protocol.md", IN_THE_WAY)
+@mutant("only candidates in the way are repaired", CHAINS, IN_THE_WAY)
 def siblings_are_repaired_for_themselves() -> None:
     """Each object that a repair has read is repaired, whether what is wanted needs it or not."""
     replace(repair_plan._in_the_way, lambda unready, wanted: unready)
 
 
-@mutant("what siblings prove counts in repairs", "docs/internals/protocol.md", SIBLINGS)
+@mutant("what siblings prove counts in repairs", CHAINS, SIBLINGS)
 def siblings_prove_nothing_to_repairs() -> None:
     """The greatest candidate is established, as a sibling shows that does not fit into the read: it is so for ever."""
     replace(Planner.proofs, lambda self, objects: self._evidence(objects, self._quorums.n), inside=Planner.repair)
 
 
-@mutant("heads that only liars may have come last in evidence", "docs/internals/protocol.md", SIBLINGS)
+@mutant("heads that only liars may have come last in evidence", CHAINS, SIBLINGS)
 def phantoms_crowd_siblings_out() -> None:
     """A liar's head names objects that nobody has heard of, and no room is left for those that prove something."""
     always("exceeds_malevolent", inside=Planner._related)
     returns(HistoryCache.of, True, inside=Planner._related)
 
 
-@mutant("rotate among plans", REPAIR, PLANS)
+@mutant("rotate among plans", SMALLER_RULES, PLANS)
 def one_plan_only() -> None:
     """The first plan is tried for ever."""
     returns(repair_plan._plan_number, 0)
 
 
-@mutant("objects that are written together are put under barriers together", REPAIR, PLANS)
+@mutant("objects that are written together are put under barriers together", SMALLER_RULES, PLANS)
 def one_barrier_after_the_other() -> None:
     """A turn is over before the last object is repaired."""
     with_arguments(Planner._barrier_or_inline, wanted=frozenset())
 
 
-@mutant("rotate among plans", REPAIR, PLANS)
+@mutant("rotate among plans", SMALLER_RULES, PLANS)
 def inline_repair_for_ever() -> None:
     """A liar that claims to hold a record has it adopted for ever."""
     returns(repair_plan._may_repair_inline, True)
@@ -162,7 +164,7 @@ def proofs_of_one_view_only() -> None:
     replace(Planner.proofs, lambda self, objects: first, inside=Planner.searched_views)
 
 
-@mutant("no more evidence than is needed", "protocol/client/repair_plan.py", PLANS)
+@mutant("no more evidence than is needed", SMALLER_RULES, PLANS)
 def all_evidence_always() -> None:
     """One history with a bad MAC has every repair refused."""
 

@@ -10,9 +10,8 @@ from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-CACHE = "docs/internals/protocol.md, MACs say who, to whom, and of what"
-PARDON = "docs/decisions/0003"
-REPAIR = "docs/internals/protocol.md, a client alone; paper 3.4"
+SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
+COMPLAINTS = "docs/internals/protocol.md, complaints have two sides"
 EVIDENCE = "docs/internals/protocol.md, evidence"
 
 RULES = "tests/protocol/test_rules_client.py"
@@ -21,7 +20,9 @@ SCENARIOS = "tests/protocol/test_scenarios.py"
 FINDINGS = "tests/protocol/test_evidence.py"
 
 
-@mutant("whose histories are refused is shown last", CACHE, f"{RULES}::test_a_history_with_a_bad_mac_is_forgotten")
+@mutant(
+    "whose histories are refused is shown last", SMALLER_RULES, f"{RULES}::test_a_history_with_a_bad_mac_is_forgotten"
+)
 def nobody_is_suspected() -> None:
     """Who is complained about is shown as before."""
     returns(Trust.accuse, None)
@@ -29,7 +30,7 @@ def nobody_is_suspected() -> None:
 
 @mutant(
     "who issued bad MACs to more than can lie is left out",
-    CACHE,
+    SMALLER_RULES,
     f"{RULES}::test_who_issued_bad_macs_to_more_than_can_lie_is_left_out",
 )
 def nobody_is_left_out() -> None:
@@ -39,7 +40,7 @@ def nobody_is_left_out() -> None:
 
 @mutant(
     "who was left out is shown again when nothing else helps",
-    "docs/decisions/0003",
+    COMPLAINTS,
     f"{TRUST}::test_who_was_left_out_is_tried_again_when_nothing_helps",
 )
 def left_out_for_good() -> None:
@@ -49,7 +50,7 @@ def left_out_for_good() -> None:
 
 @mutant(
     "doubts that do not help are dropped",
-    "docs/decisions/0003",
+    COMPLAINTS,
     f"{TRUST}::test_doubts_that_do_not_help_are_dropped",
 )
 def doubted_for_good() -> None:
@@ -59,7 +60,7 @@ def doubted_for_good() -> None:
 
 @mutant(
     "who is connected anew is pardoned",
-    PARDON,
+    COMPLAINTS,
     f"{TRUST}::test_who_was_left_out_and_is_connected_anew_is_pardoned",
     f"{TRUST}::test_a_client_shows_a_server_again_that_was_replaced",
 )
@@ -68,13 +69,17 @@ def nobody_is_pardoned() -> None:
     returns(Trust.pardon, [])
 
 
-@mutant("who is connected anew is pardoned", PARDON, f"{TRUST}::test_a_client_shows_a_server_again_that_was_replaced")
+@mutant(
+    "who is connected anew is pardoned", COMPLAINTS, f"{TRUST}::test_a_client_shows_a_server_again_that_was_replaced"
+)
 def what_liars_showed_is_kept() -> None:
     """Bad MACs of before are shown as those of the honest server."""
     returns(HistoryCache.forget_all, None, inside=Client._pardon)
 
 
-@mutant("pardons are ever rarer", PARDON, f"{TRUST}::test_a_liar_that_connects_again_and_again_is_pardoned_ever_less")
+@mutant(
+    "pardons are ever rarer", COMPLAINTS, f"{TRUST}::test_a_liar_that_connects_again_and_again_is_pardoned_ever_less"
+)
 def whoever_connects_is_pardoned() -> None:
     """A liar has only to connect again and again to be shown always."""
     returns(server_choice._next_pardon, 0)
@@ -82,7 +87,7 @@ def whoever_connects_is_pardoned() -> None:
 
 @mutant(
     "suspected servers' views come last",
-    REPAIR,
+    SMALLER_RULES,
     f"{SCENARIOS}::test_bad_macs_for_some_servers_hold_nobody_up",
     quick=False,
 )
@@ -94,7 +99,7 @@ def suspicion_has_no_effect() -> None:
 
 @mutant(
     "a complaint has two explanations",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
 )
 def only_issuers_are_doubted() -> None:
@@ -104,7 +109,7 @@ def only_issuers_are_doubted() -> None:
 
 @mutant(
     "who refuses without a reason counts as refusing",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_who_refuses_for_no_reason_does_not_accept",
 )
 def refusals_say_nothing() -> None:
@@ -149,7 +154,7 @@ def refusals_are_lies() -> None:
 
 @mutant(
     "doubts that do not help are dropped",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_a_correct_server_that_once_refused_is_not_left_out_for_ever",
 )
 def old_news_prolongs_doubts() -> None:
@@ -159,7 +164,7 @@ def old_news_prolongs_doubts() -> None:
 
 @mutant(
     "servers that accept are kept",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_of_two_in_a_dispute_the_one_that_accepts_is_kept",
 )
 def acceptances_weigh_nothing() -> None:
@@ -169,7 +174,7 @@ def acceptances_weigh_nothing() -> None:
 
 @mutant(
     "rivals explain refusals",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_refusals_and_failures_beside_a_rival_do_not_count",
 )
 def rivals_are_held_against_servers() -> None:
@@ -179,7 +184,7 @@ def rivals_are_held_against_servers() -> None:
 
 @mutant(
     "each explanation has its attempts",
-    "docs/internals/protocol.md, complaints",
+    COMPLAINTS,
     f"{TRUST}::test_a_liar_that_reorders_the_explanations_is_left_out_all_the_same",
 )
 def explanations_go_by_their_place() -> None:

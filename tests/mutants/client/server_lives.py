@@ -7,7 +7,7 @@ from qunfs.protocol.model.quorum import mask_of
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace
 
-LIVES = "docs/internals/protocol.md, lives"
+LIVES = "docs/internals/protocol.md, incarnations"
 
 RULES = "tests/protocol/test_rules_lives.py"
 

@@ -7,9 +7,9 @@ from tests.mutants.client._patches import always, replace_on_quorums, with_argum
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
+AHEAD = "docs/internals/protocol.md, a server that is ahead"
 ACCEPTED = "docs/internals/protocol.md, acceptances must show; paper Figure 3, c_increment"
 ANSWERED = "docs/internals/protocol.md, failing without effect"
-CLIENT = "docs/internals/protocol.md, a client alone"
 
 RULES = "tests/protocol/test_rules_client.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
@@ -70,7 +70,9 @@ def reissues_get_a_new_sequence() -> None:
 
 
 @mutant(
-    "more servers than can be faulty must refuse", CLIENT, f"{RULES}::test_one_server_s_refusal_does_not_fail_an_update"
+    "more servers than can be faulty must refuse",
+    "docs/internals/protocol.md, smaller rules",
+    f"{RULES}::test_one_server_s_refusal_does_not_fail_an_update",
 )
 def one_refusal_is_enough() -> None:
     """One server's refusal fails an operation."""
@@ -107,19 +109,19 @@ def overload_is_no_reason_to_pause() -> None:
     replace(update._Retries._retries_at_once, lambda self: self._just_paused)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
 def whoever_is_ahead_need_not_be_shown() -> None:
     """A METHOD that one server cannot take is sent for ever: a liar agrees, or a server that is down once did."""
     returns(update._ahead, 0)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
 def whoever_is_ahead_need_not_be_repaired() -> None:
     """A repair finds nothing to do for the same reason."""
     wrap(repair._Progress.plan, lambda real, self, need, aim, ahead: real(self, need, aim, 0))
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", "docs/internals/protocol.md", SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
 def whoever_is_ahead_is_merely_preferred() -> None:
     """Other views, in which it is not shown, call for a METHOD."""
     with_arguments(Planner._masks_by_latest, needed=0)

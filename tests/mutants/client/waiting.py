@@ -7,6 +7,7 @@ from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
+FINITE_BUFFERS = "docs/internals/protocol.md, finite buffers"
 CLIENT = "docs/internals/protocol.md, a client alone"
 
 WAITING = "docs/internals/protocol.md, how long to wait"
@@ -16,7 +17,7 @@ LATE = "tests/protocol/test_lateness.py"
 RULES = "tests/protocol/test_rules_client.py"
 
 
-@mutant("a client never contends with itself", CLIENT, f"{RULES}::test_updates_of_one_object_queue_up")
+@mutant("a client never contends with itself", FINITE_BUFFERS, f"{RULES}::test_updates_of_one_object_queue_up")
 def no_queues() -> None:
     """Updates of one client race for an object."""
     returns(Client._enter_queues, True)
@@ -60,7 +61,7 @@ def no_probing() -> None:
 
 @mutant(
     "when all are asked, nobody is waited for long beyond a quorum",
-    CLIENT,
+    "docs/internals/protocol.md, smaller rules",
     f"{RULES}::test_who_says_nothing_is_not_waited_for_when_all_are_asked",
 )
 def the_silent_are_waited_for() -> None:

@@ -9,13 +9,12 @@ from qunfs.objects.ids import TOPOLOGY
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import wrap
 
-SHAPES = "docs/decisions/0007"
 RETRY = "docs/internals/protocol.md, RETRY on stale arguments"
 
 
 @mutant(
     "an argument of another shape than declared is refused",
-    SHAPES,
+    "docs/internals/protocol.md, smaller rules",
     "tests/objects/test_shapes.py::test_fields_of_other_types_are_refused",
 )
 def shapes_unchecked() -> None:

@@ -9,8 +9,8 @@ from qunfs.protocol.model import (
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-AUTHENTICATORS = "docs/internals/protocol.md, MACs say who, to whom, and of what; paper 3.5"
-LIVES = "docs/internals/protocol.md, lives"
+AUTHENTICATORS = "docs/internals/protocol.md, what a MAC binds; paper 3.5"
+LIVES = "docs/internals/protocol.md, incarnations"
 
 MACS = "tests/protocol/test_authenticator.py"
 RULES = "tests/protocol/test_rules_server.py"

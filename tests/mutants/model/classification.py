@@ -59,7 +59,7 @@ def one_holder_tells_what_a_version_is() -> None:
 
 @mutant(
     "a version is as new as its beginning",
-    CLASSIFY,
+    "docs/internals/protocol.md, versions and renewals",
     f"{CLASSIFYING}::test_renewing_something_old_does_not_make_it_new",
 )
 def renewals_are_as_new_as_their_time() -> None:

@@ -9,8 +9,9 @@ from qunfs.protocol.model import (
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
+PROOF = "docs/internals/protocol.md, proof in place of deduction"
+RENEWALS = "docs/internals/protocol.md, versions and renewals"
 RECORDS = "docs/internals/protocol.md, one record for all objects"
-CLASSIFY = "docs/internals/protocol.md, proof in place of deduction; paper Figure 3, 700-712"
 QUERIES = "docs/internals/protocol.md, the query rule"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
@@ -50,7 +51,7 @@ def method_current_at_its_own_time() -> None:
 
 @mutant(
     "a METHOD on what was renewed is current up to the renewal",
-    RECORDS,
+    PROOF,
     f"{CLASSIFYING}::test_a_method_on_what_was_renewed_is_current_up_to_that",
 )
 def methods_on_renewed_records_are_never_current() -> None:
@@ -73,7 +74,7 @@ def copy_current_at_its_own_time() -> None:
 
 @mutant(
     "a COPY goes on with the segment of what it copies",
-    RECORDS,
+    RENEWALS,
     f"{CLASSIFYING}::test_copy_of_a_repairable_record_goes_on_with_its_segment",
 )
 def every_copy_starts_a_segment() -> None:
@@ -83,7 +84,7 @@ def every_copy_starts_a_segment() -> None:
 
 @mutant(
     "what is proven is renewed too",
-    RECORDS,
+    RENEWALS,
     "tests/adversaries/test_fallen_back.py::test_a_copy_of_what_was_established_since_its_barrier_takes_nothing_away",
     f"{CLASSIFYING}::test_lines_1113_1116_copy",
 )
@@ -99,7 +100,7 @@ def copies_of_what_is_proven_start_a_segment() -> None:
 
 @mutant(
     "a copy on one object alone names all of its version",
-    RECORDS,
+    PROOF,
     f"{CLASSIFYING}::test_what_is_proven_is_copied_on_one_of_its_objects_alone",
 )
 def copies_alone_forget_the_other_objects() -> None:
@@ -123,7 +124,7 @@ def copies_forget_their_segment() -> None:
 
 @mutant(
     "who holds a segment in any renewal counts",
-    CLASSIFY,
+    RENEWALS,
     f"{CLASSIFYING}::test_holders_of_different_renewals_add_up",
 )
 def renewals_are_counted_apart() -> None:

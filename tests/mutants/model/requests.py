@@ -11,6 +11,7 @@ from tests.mutants.model._predicates import is_anybody, replace_predicate
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
+VIEWS = "docs/internals/protocol.md, views of exactly a quorum"
 SETUP = "docs/internals/protocol.md, joint copies; paper Figure 3, s_setup"
 
 CLASSIFYING = "tests/protocol/test_classify.py"
@@ -26,7 +27,7 @@ def _one_object_suffices_for(kind: Kind) -> None:
 
 @mutant(
     "exactly q histories in a view",
-    SETUP,
+    VIEWS,
     f"{CLASSIFYING}::test_a_view_is_exactly_a_quorum_or_nothing_at_the_initial_version",
 )
 def views_of_any_size() -> None:
@@ -46,7 +47,7 @@ def views_of_more_than_a_quorum() -> None:
 
 @mutant(
     "only a METHOD goes without histories",
-    SETUP,
+    VIEWS,
     f"{CLASSIFYING}::test_a_view_is_exactly_a_quorum_or_nothing_at_the_initial_version",
 )
 def empty_views_for_repairs() -> None:

@@ -7,9 +7,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import latest_call
 
+HISTORIES = "docs/internals/protocol.md, histories of three records"
 SERVER = "paper Figure 3, 1000-1030"
-PROOF_RULE = "docs/internals/protocol.md, proof in place of deduction"
-NOBODY = "docs/internals/protocol.md, what nobody can do"
 SKIP = "docs/internals/protocol.md, skip rule"
 
 SERVER_RULES = "tests/protocol/test_rules_server.py"
@@ -43,7 +42,7 @@ def currentness_at_lt_co() -> None:
 
 @mutant(
     "nothing goes back from what is known to be established",
-    PROOF_RULE,
+    HISTORIES,
     f"{RULES}::test_nothing_goes_back_from_what_is_established",
 )
 def bases_are_gone_back_from() -> None:
@@ -57,19 +56,27 @@ def fail_without_histories() -> None:
     returns(Replica._current, (), inside=Replica._fail)
 
 
-@mutant("older barriers are dropped", SERVER, f"{RULES}::test_a_barrier_takes_the_place_of_older_ones")
+@mutant(
+    "older barriers are dropped",
+    "docs/internals/protocol.md, histories of three records; paper Figure 3, 1000-1030",
+    f"{RULES}::test_a_barrier_takes_the_place_of_older_ones",
+)
 def older_barriers_stay() -> None:
     """Every barrier stays until something is established above it."""
     replace(acceptance._with_barrier, lambda history, barrier: ReplicaHistory((*history.records, barrier)))
 
 
-@mutant("barriers take each other's place", NOBODY, f"{SIEGE}[-b 1 --mode safety --workload siege]")
+@mutant("barriers take each other's place", HISTORIES, f"{SIEGE}[-b 1 --mode safety --workload siege]")
 def barriers_pile_up() -> None:
     """Histories grow by a record with each barrier, whoever puts it there."""
     older_barriers_stay()  # here the simulator alone must notice
 
 
-@mutant("all objects or none", SERVER, f"{RULES}::test_a_record_enters_all_its_histories")
+@mutant(
+    "all objects or none",
+    "docs/internals/protocol.md, one record for all objects; paper Figure 3, 1000-1030",
+    f"{RULES}::test_a_record_enters_all_its_histories",
+)
 def accepted_on_the_first_object_only() -> None:
     """A record enters the history of its first object only."""
     accepting = latest_call(acceptance.accept)
@@ -83,7 +90,7 @@ def accepted_on_the_first_object_only() -> None:
 
 @mutant(
     "what was accepted on an object last takes the place of what was before",
-    "docs/internals/protocol.md, histories",
+    HISTORIES,
     "tests/protocol/test_rules_server.py::test_copies_that_are_never_finished_fill_no_history",
 )
 def renewed_records_stay() -> None:
@@ -93,7 +100,7 @@ def renewed_records_stay() -> None:
 
 @mutant(
     "a COPY stands with its barrier",
-    "docs/internals/protocol.md, histories",
+    HISTORIES,
     f"{RULES}::test_what_was_promised_with_a_barrier_holds_when_a_later_record_goes",
     f"{RULES}::test_a_copy_stands_with_its_barrier",
 )
@@ -105,7 +112,11 @@ def copies_stand_alone() -> None:
     )
 
 
-@mutant("a COPY removes what can never be established", SKIP, f"{RULES}::test_a_copy_removes_contenders_everywhere")
+@mutant(
+    "a COPY removes what can never be established",
+    "docs/internals/protocol.md, what is not in the paper",
+    f"{RULES}::test_a_copy_removes_contenders_everywhere",
+)
 def nothing_is_skipped() -> None:
     """Contenders stay on their other objects."""
     returns(acceptance._skip_elsewhere, None)
@@ -138,7 +149,7 @@ def bases_are_skipped() -> None:
     )
 
 
-@mutant("bot becomes the base", PROOF_RULE, f"{RULES}::test_a_copy_of_a_proven_source_proves_it_on_siblings")
+@mutant("bot becomes the base", HISTORIES, f"{RULES}::test_a_copy_of_a_proven_source_proves_it_on_siblings")
 def nothing_is_proved() -> None:
     """A COPY leaves bases as they are."""
     returns(acceptance._proves, False)
@@ -146,7 +157,7 @@ def nothing_is_proved() -> None:
 
 @mutant(
     "wherever the record stands",
-    PROOF_RULE,
+    HISTORIES,
     f"{RULES}::test_a_method_proves_what_it_is_conditioned_on",
     f"{RULES}::test_a_copy_of_a_proven_source_proves_it_on_siblings",
 )
@@ -155,13 +166,13 @@ def proved_on_one_object_only() -> None:
     returns(acceptance.prove_elsewhere, None)
 
 
-@mutant("a later barrier stays", PROOF_RULE, f"{RULES}::test_proof_on_a_sibling_leaves_a_later_barrier")
+@mutant("a later barrier stays", HISTORIES, f"{RULES}::test_proof_on_a_sibling_leaves_a_later_barrier")
 def proof_takes_barriers_away() -> None:
     """What is proved on a sibling takes the barrier there away."""
     replace(acceptance.based_on_head, lambda history: ReplicaHistory([history.head]), inside=acceptance._prove_on)
 
 
-@mutant("siblings keep their own record", PROOF_RULE, f"{RULES}::test_a_sibling_keeps_its_own_record_of_what_is_proved")
+@mutant("siblings keep their own record", HISTORIES, f"{RULES}::test_a_sibling_keeps_its_own_record_of_what_is_proved")
 def only_the_same_record_is_proved() -> None:
     """A sibling with a later copy of what is proved does not learn that."""
 
@@ -174,7 +185,7 @@ def only_the_same_record_is_proved() -> None:
 
 @mutant(
     "also within a segment",
-    PROOF_RULE,
+    HISTORIES,
     f"{RULES}::test_a_renewal_proves_the_bot_of_its_segment",
 )
 def only_starts_of_segments_prove() -> None:
@@ -182,7 +193,7 @@ def only_starts_of_segments_prove() -> None:
     wrap(acceptance._proves, lambda real, copy, version, obj: copy.starts_segment and real(copy, version, obj))
 
 
-@mutant("bot names a version", PROOF_RULE, f"{RULES}::test_bot_names_a_version_and_no_record")
+@mutant("bot names a version", HISTORIES, f"{RULES}::test_bot_names_a_version_and_no_record")
 def bot_names_a_record() -> None:
     """Who has a later copy of bot does not know it for that, and lets it go."""
 
@@ -194,7 +205,7 @@ def bot_names_a_record() -> None:
 
 @mutant(
     "a METHOD stands with what it builds on",
-    PROOF_RULE,
+    HISTORIES,
     f"{RULES}::test_a_missing_base_is_inserted_with_its_version",
     f"{RULES}::test_a_method_stands_with_what_it_builds_on",
 )
@@ -203,7 +214,7 @@ def missing_bases_stay_missing() -> None:
     wrap(acceptance._with_method, lambda real, history, method, built_on: real(history, method, history.head))
 
 
-@mutant("a copied record never becomes a base", PROOF_RULE, f"{RULES}::test_what_a_copy_copies_never_becomes_a_base")
+@mutant("a copied record never becomes a base", HISTORIES, f"{RULES}::test_what_a_copy_copies_never_becomes_a_base")
 def sources_become_bases() -> None:
     """What a COPY copies becomes the base, established or not."""
     replace(acceptance._proves, lambda copy, version, obj: version == copy.src)
@@ -211,7 +222,7 @@ def sources_become_bases() -> None:
 
 @mutant(
     "but for what is copied on one object alone",
-    PROOF_RULE,
+    HISTORIES,
     f"{RULES}::test_a_copy_of_a_proven_source_proves_it_on_siblings",
 )
 def copies_alone_prove_nothing() -> None:

@@ -39,7 +39,7 @@ def client_time_unchecked() -> None:
 
 @mutant(
     "a commit comes within half the grace",
-    "docs/guides/contents.md, why nothing in use is deleted",
+    FLOODS,
     "tests/upkeep/test_revival.py::test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace",
 )
 def overdue_commits_are_taken() -> None:

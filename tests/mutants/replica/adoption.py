@@ -8,6 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
+SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
 ADOPTION = "docs/internals/protocol.md, vouched adoption; paper 3.5, inline repair"
 SYNC = "docs/internals/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
 
@@ -107,13 +108,13 @@ def hosts_without_the_record_count() -> None:
     replace(Job.useful_votes, lambda self: list(self.votes))
 
 
-@mutant("of one client no more than is left for all others", ADOPTION, FAIR)
+@mutant("of one client no more than is left for all others", SMALLER_RULES, FAIR)
 def syncs_for_whoever_comes_first() -> None:
     """One client may have all object syncs under way that a replica allows."""
     wrap(Synchroniser._has_room_for, lambda real, self, asker: real(Altered(self, _jobs_of={asker: 0}), asker))
 
 
-@mutant("of one client no more than is left for all others", ADOPTION, "tests/protocol/test_parking.py")
+@mutant("of one client no more than is left for all others", SMALLER_RULES, "tests/protocol/test_parking.py")
 def parking_for_whoever_comes_first() -> None:
     """One client may have all requests parked that a replica allows."""
 

@@ -180,7 +180,7 @@ def old_histories_ask_for_siblings() -> None:
 
 @mutant(
     "closing counts as accepting",
-    DEAD,
+    "docs/internals/protocol.md, starts",
     f"{EDGES}::test_a_copy_of_a_disk_from_before_it_closed_an_object_is_found_out",
 )
 def closing_marks_no_time() -> None:

@@ -8,6 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
+TIME_BOUND = "docs/internals/protocol.md, the bound on time"
 REQUEST = "docs/internals/protocol.md, views of exactly a quorum; paper Figure 3, 1000-1008"
 
 RULES = "tests/protocol/test_rules_server.py"
@@ -31,7 +32,7 @@ def evidence_unchecked() -> None:
     wrap(culling.invalid_in, lambda real, request, *rest: real(Altered(request, evidence=()), *rest))
 
 
-@mutant("a bound on time", REQUEST, f"{SCENARIOS}::test_times_beyond_the_bound_are_culled")
+@mutant("a bound on time", TIME_BOUND, f"{SCENARIOS}::test_times_beyond_the_bound_are_culled")
 def time_unbounded() -> None:
     """One server may show a time that leaves no room for others."""
     wrap(culling._check, lambda real, authenticator, time_max, *rest: real(authenticator, math.inf, *rest))

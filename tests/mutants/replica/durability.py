@@ -5,12 +5,12 @@ from qunfs.server.service import Service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
-SERVER = "paper Figure 3, 1000-1030"
+COMMIT_FIRST = "docs/internals/protocol.md, commit before sending; paper Figure 3, 1000-1030"
 
 PERSIST = "tests/protocol/test_rules_persist.py"
 
 
-@mutant("no history that is not durable leaves the server", SERVER, PERSIST)
+@mutant("no history that is not durable leaves the server", COMMIT_FIRST, PERSIST)
 def send_before_persist() -> None:
     """Replies go out before the commit."""
 
@@ -21,13 +21,13 @@ def send_before_persist() -> None:
     wrap(Service._answer, send_first)
 
 
-@mutant("no history that is not durable leaves the server", SERVER, PERSIST)
+@mutant("no history that is not durable leaves the server", COMMIT_FIRST, PERSIST)
 def send_before_persist_on_ticks() -> None:
     """What time brings about goes out without a commit."""
     replace(Service._answer, Service._dispatch, inside=Service._tick)
 
 
-@mutant("no history that is not durable leaves the server", SERVER, "tests/store/test_service.py")
+@mutant("no history that is not durable leaves the server", COMMIT_FIRST, "tests/store/test_service.py")
 def send_the_first_part_before_persist() -> None:
     """Of a wake-up with much to answer, the first part goes out without a commit."""
 

@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-LEARNING = "docs/internals/protocol.md, learning anew"
+LEARNING = "docs/internals/protocol.md, rebuilding"
 
 RULES = "tests/protocol/test_rules_lives.py"
 

@@ -13,7 +13,10 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
-LIVES = "docs/internals/protocol.md, lives"
+NUMBERING = "docs/internals/protocol.md, numbers of incarnations"
+STARTS_RULE = "docs/internals/protocol.md, starts"
+SUCCESSORS_RULE = "docs/internals/protocol.md, successors"
+LIVES = "docs/internals/protocol.md, incarnations"
 
 RULES = "tests/protocol/test_rules_lives.py"
 STARTS = "tests/adversaries/test_starts.py"
@@ -60,7 +63,7 @@ def copies_are_as_good() -> None:
 
 @mutant(
     "only who knows of the new life is learnt from",
-    LIVES,
+    "docs/internals/protocol.md, rebuilding",
     f"{RULES}::test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life",
 )
 def anybody_may_tell() -> None:
@@ -73,7 +76,7 @@ def anybody_may_tell() -> None:
     )
 
 
-@mutant("a server begins few lives in a while", LIVES, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
+@mutant("a server begins few lives in a while", NUMBERING, f"{RULES}::test_a_server_begins_few_lives_in_a_while")
 def any_number_of_lives() -> None:
     """A liar has all clients ask anew all the time."""
     returns(is_of_now, True, inside=Lives.hear_from)
@@ -81,7 +84,7 @@ def any_number_of_lives() -> None:
 
 @mutant(
     "there is always a later life",
-    LIVES,
+    NUMBERING,
     "tests/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
 )
 def the_last_life_may_begin() -> None:
@@ -91,7 +94,7 @@ def the_last_life_may_begin() -> None:
 
 @mutant(
     "a server goes on to a later start while it runs",
-    LIVES,
+    STARTS_RULE,
     "tests/adversaries/test_old_disks.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
 )
 def copies_pass_until_the_next_start() -> None:
@@ -101,7 +104,7 @@ def copies_pass_until_the_next_start() -> None:
 
 @mutant(
     "a later start is told until a quorum has noted it",
-    LIVES,
+    STARTS_RULE,
     "tests/adversaries/test_old_disks.py::test_a_mark_that_nobody_has_heard_is_made_again",
 )
 def later_starts_are_told_once() -> None:
@@ -111,7 +114,7 @@ def later_starts_are_told_once() -> None:
 
 @mutant(
     "a server goes by the latest life that is noted of it",
-    LIVES,
+    NUMBERING,
     "tests/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
 )
 def lives_are_left_for_good() -> None:
@@ -131,7 +134,7 @@ def servers_are_ahead_of_others() -> None:
 
 @mutant(
     "the first start is durable at once",
-    LIVES,
+    STARTS_RULE,
     "tests/adversaries/test_old_disks.py::test_a_power_cut_does_not_make_a_server_new",
 )
 def first_starts_wait() -> None:
@@ -141,7 +144,7 @@ def first_starts_wait() -> None:
 
 @mutant(
     "notes that wait are written soon",
-    LIVES,
+    STARTS_RULE,
     "tests/adversaries/test_old_disks.py::test_copies_are_found_out_after_a_power_cut",
 )
 def notes_wait_for_ever() -> None:
@@ -151,7 +154,7 @@ def notes_wait_for_ever() -> None:
 
 @mutant(
     "nothing is said in a life that no quorum knows of",
-    LIVES,
+    NUMBERING,
     "tests/adversaries/test_abandoned_incarnations.py::"
     "test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
 )
@@ -211,7 +214,7 @@ def one_word_renews_a_server() -> None:
     wrap(Lives.told, believe)
 
 
-@mutant("who is unnoted serves on", LIVES, f"{STARTS}::test_a_broken_link_and_a_server_that_is_down_stop_nobody")
+@mutant("who is unnoted serves on", STARTS_RULE, f"{STARTS}::test_a_broken_link_and_a_server_that_is_down_stop_nobody")
 def unnoted_servers_stop() -> None:
     """A broken link and a server that is down stop everything."""
 
@@ -223,7 +226,11 @@ def unnoted_servers_stop() -> None:
     wrap(Beginning.mark_time, stop)
 
 
-@mutant("b+1 note a start before the next", LIVES, f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out")
+@mutant(
+    "b+1 note a start before the next",
+    STARTS_RULE,
+    f"{STARTS}::test_a_copy_from_the_time_of_a_broken_link_is_found_out",
+)
 def starts_wait_for_a_quorum() -> None:
     """Every copy passes that is made while a link is broken and a server down."""
     wrap(Beginning._noted, lambda real, self: 0 if self.is_unnoted else real(self), inside=Beginning.mark_time)
@@ -231,7 +238,7 @@ def starts_wait_for_a_quorum() -> None:
 
 @mutant(
     "b+1 note a start before the next",
-    LIVES,
+    STARTS_RULE,
     f"{STARTS}::test_a_disk_whose_starts_nobody_has_heard_does_not_outnumber_the_next",
 )
 def starts_wait_for_nobody() -> None:
@@ -239,13 +246,19 @@ def starts_wait_for_nobody() -> None:
     replace(Beginning._noted, lambda self: mask_of(self._others), inside=Beginning.mark_time)
 
 
-@mutant("a successor learns", LIVES, f"{SUCCESSORS}::test_the_successor_of_a_server_that_nobody_knows_of_learns")
+@mutant(
+    "a successor learns", SUCCESSORS_RULE, f"{SUCCESSORS}::test_the_successor_of_a_server_that_nobody_knows_of_learns"
+)
 def successors_are_new() -> None:
     """Who replaces a liar denies what that had accepted."""
     returns(Beginning._succeeds_another, False)
 
 
-@mutant("a successor learns", LIVES, "tests/store/test_open_store.py::test_data_from_before_a_replacement_is_not_used")
+@mutant(
+    "a successor learns",
+    SUCCESSORS_RULE,
+    "tests/store/test_open_store.py::test_data_from_before_a_replacement_is_not_used",
+)
 def successors_keep_the_data() -> None:
     """Who replaces a liar on the same machine goes on with what that had stored."""
     wrap(ReplicaStore.take_place, lambda real, self, replacement: is_unused(self) and real(self, replacement))
@@ -253,7 +266,7 @@ def successors_keep_the_data() -> None:
 
 @mutant(
     "only a successor learns without a known past",
-    LIVES,
+    SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_are_late_for_a_new_cluster_do_not_wait_for_each_other",
 )
 def whoever_is_late_learns() -> None:
@@ -263,7 +276,7 @@ def whoever_is_late_learns() -> None:
 
 @mutant(
     "a successor learns only if others hold something",
-    LIVES,
+    SUCCESSORS_RULE,
     f"{SUCCESSORS}::test_servers_that_were_replaced_before_the_first_start_do_not_wait_for_each_other",
 )
 def successors_learn_in_a_new_cluster() -> None:
@@ -273,7 +286,7 @@ def successors_learn_in_a_new_cluster() -> None:
 
 @mutant(
     "a learner needs its life noted by all that it asks, not its start",
-    LIVES,
+    SUCCESSORS_RULE,
     "tests/adversaries/test_starts_that_cannot_be_noted.py::"
     "test_a_successor_learns_although_one_server_got_the_new_keys_late",
 )
@@ -287,14 +300,16 @@ def learners_wait_for_their_start() -> None:
     wrap(Beginning._judge_noted, only_who_noted)
 
 
-@mutant("late replies expose a copy too", LIVES, "tests/adversaries/test_starts_outnumbered.py")
+@mutant("late replies expose a copy too", STARTS_RULE, "tests/adversaries/test_starts_outnumbered.py")
 def only_the_first_replies_expose_a_copy() -> None:
     """A copy passes, and then those that know of far later starts note none of its own."""
     returns(Beginning._require_latest_start, None)
 
 
 @mutant(
-    "another's life is noted without a start", LIVES, f"{PLANTED}::test_a_successor_restarts_while_one_server_is_down"
+    "another's life is noted without a start",
+    SUCCESSORS_RULE,
+    f"{PLANTED}::test_a_successor_restarts_while_one_server_is_down",
 )
 def starts_are_noted_as_heard() -> None:
     """One server never notes a start of a liar's successor."""
@@ -308,7 +323,7 @@ def starts_are_noted_as_heard() -> None:
 
 @mutant(
     "who serves is not taken for a copy",
-    LIVES,
+    STARTS_RULE,
     f"{PLANTED}::test_the_next_liar_cannot_have_a_serving_successor_set_its_data_aside",
 )
 def serving_servers_pass_for_copies() -> None:

@@ -10,9 +10,9 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
+SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
 SYNC = "docs/internals/protocol.md, smaller rules (syncs); paper 3.5, retrieving object versions"
 EVIDENCE = "docs/internals/protocol.md, evidence"
-SIZES = "docs/decisions/0002, object sync"
 
 SYNCING = "tests/protocol/test_object_sync.py"
 RULES = "tests/protocol/test_rules_adoption.py"
@@ -150,7 +150,9 @@ def fetched_without_room() -> None:
 
 
 @mutant(
-    "a version is there when it is whole", SIZES, f"{SYNCING}::test_a_state_of_any_size_comes_through_little_memory"
+    "a version is there when it is whole",
+    SMALLER_RULES,
+    f"{SYNCING}::test_a_state_of_any_size_comes_through_little_memory",
 )
 def half_a_version_is_served() -> None:
     """What has come of a large version passes for all of it."""
@@ -162,7 +164,7 @@ def half_a_version_is_served() -> None:
     wrap(Synchroniser._take_chunk, keep_early)
 
 
-@mutant("any size can be fetched", SIZES, f"{SYNCING}::test_a_state_of_any_size_comes_through_little_memory")
+@mutant("any size can be fetched", SMALLER_RULES, f"{SYNCING}::test_a_state_of_any_size_comes_through_little_memory")
 def large_versions_are_given_up() -> None:
     """A sync ends for good when it has no more room in memory."""
 
@@ -174,7 +176,9 @@ def large_versions_are_given_up() -> None:
 
 
 @mutant(
-    "what is built is a whole state", SIZES, f"{SYNCING}::test_a_difference_too_large_for_memory_comes_as_a_whole_state"
+    "what is built is a whole state",
+    SMALLER_RULES,
+    f"{SYNCING}::test_a_difference_too_large_for_memory_comes_as_a_whole_state",
 )
 def differences_are_built_upon_nothing() -> None:
     """A difference that is too large for memory becomes a version by itself."""

@@ -10,6 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
 
+COMMON_CLOCK = "docs/internals/protocol.md, a common clock"
 TURNS = "docs/internals/protocol.md, turns"
 FLOODS = "docs/internals/protocol.md, smaller rules"
 
@@ -17,7 +18,7 @@ CLOCK = "tests/protocol/test_common_clock.py"
 TAKING = "tests/protocol/test_turns.py"
 
 
-@mutant("turns go by a common clock", TURNS, f"{CLOCK}::test_correct_clocks_agree_and_stay_among_themselves")
+@mutant("turns go by a common clock", COMMON_CLOCK, f"{CLOCK}::test_correct_clocks_agree_and_stay_among_themselves")
 def wall_clocks_decide() -> None:
     """Each replica goes by its own wall clock."""
 
@@ -31,13 +32,19 @@ def wall_clocks_decide() -> None:
     wrap(CommonClock.round, stay)
 
 
-@mutant("what liars may show alone is left out", TURNS, f"{CLOCK}::test_correct_clocks_agree_and_stay_among_themselves")
+@mutant(
+    "what liars may show alone is left out",
+    COMMON_CLOCK,
+    f"{CLOCK}::test_correct_clocks_agree_and_stay_among_themselves",
+)
 def extreme_clocks_count() -> None:
     """The earliest and the latest clock count, whoever shows them."""
     replace(CommonClock._reached, lambda self, clocks: clocks[0][0])
 
 
-@mutant("who is new comes to the others", TURNS, f"{CLOCK}::test_who_is_new_comes_to_the_others_and_not_they_to_it")
+@mutant(
+    "who is new comes to the others", COMMON_CLOCK, f"{CLOCK}::test_who_is_new_comes_to_the_others_and_not_they_to_it"
+)
 def newcomers_move_others() -> None:
     """No more clocks are left out than liars may show."""
 
@@ -48,7 +55,7 @@ def newcomers_move_others() -> None:
     wrap(CommonClock._reached, drop_fewer)
 
 
-@mutant("a reading says when it was made", TURNS, f"{CLOCK}::test_a_reading_says_when_it_was_made")
+@mutant("a reading says when it was made", COMMON_CLOCK, f"{CLOCK}::test_a_reading_says_when_it_was_made")
 def late_readings_count() -> None:
     """A clock's time is taken for the present one, however long it was under way."""
     wrap(
@@ -102,7 +109,7 @@ def turns_on_any_number_of_objects() -> None:
     returns(Turns._may_ask_for_more, True)
 
 
-@mutant("turns end", TURNS, f"{TAKING}::test_replicas_exchange_nothing_once_nobody_contends")
+@mutant("turns end", COMMON_CLOCK, f"{TAKING}::test_replicas_exchange_nothing_once_nobody_contends")
 def turns_for_ever() -> None:
     """Replicas go on reading each other's clocks when nobody contends any more."""
     returns(Turns.end, None)
