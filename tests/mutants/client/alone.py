@@ -10,14 +10,13 @@ from tests.mutants.patching import replace, returns, wrap
 
 COMPLAINTS = "docs/internals/protocol.md, complaints have two sides"
 CAREFUL_ROUNDS = "docs/internals/protocol.md, careful rounds"
-ALONE = "docs/internals/protocol.md, a client alone"
 
 RULES = "tests/protocol/test_rules_client.py"
 EXCUSES = "tests/adversaries/test_excuses.py"
 CARE = "tests/adversaries/test_care.py"
 
 
-@mutant("one set explains disputes and refusals", ALONE, f"{CARE}::test_one_set_explains_all")
+@mutant("one set explains disputes and refusals", COMPLAINTS, f"{CARE}::test_one_set_explains_all")
 def refusals_need_no_explanation() -> None:
     """Liars that refuse stay in the view."""
     with_arguments(Trust.refused, servers=0)
@@ -29,7 +28,11 @@ def silence_needs_no_explanation() -> None:
     with_arguments(Trust.refused, late=0)
 
 
-@mutant("rounds are careful after three requests", ALONE, f"{CARE}::test_complaints_after_a_quorum_has_accepted_count")
+@mutant(
+    "rounds are careful after three requests",
+    CAREFUL_ROUNDS,
+    f"{CARE}::test_complaints_after_a_quorum_has_accepted_count",
+)
 def never_careful() -> None:
     """No round is careful."""
     returns(update_round._calls_for_care, False)
@@ -97,7 +100,9 @@ def left_out_servers_drop_histories() -> None:
 
 
 @mutant(
-    "who is silent when read must be explained too", ALONE, f"{CARE}::test_silence_in_a_read_changes_the_explanation"
+    "who is silent when read must be explained too",
+    COMPLAINTS,
+    f"{CARE}::test_silence_in_a_read_changes_the_explanation",
 )
 def silence_in_reads_teaches_nothing() -> None:
     """A client without a view keeps its explanation."""
@@ -116,7 +121,7 @@ def doubts_outlast_any_silence() -> None:
 
 @mutant(
     "only a quorum to build on ends the wait",
-    ALONE,
+    CAREFUL_ROUNDS,
     f"{EXCUSES}::test_the_bound_holds[left_out_liar_completes_the_quorum]",
 )
 def left_out_servers_end_the_wait() -> None:
@@ -144,13 +149,15 @@ def any_answer_is_agreement() -> None:
     returns(UpdateRound.outvoted, 0)
 
 
-@mutant("every explanation has the convicted in it", ALONE, f"{EXCUSES}::test_an_explanation_has_the_convicted_in_it")
+@mutant(
+    "every explanation has the convicted in it", COMPLAINTS, f"{EXCUSES}::test_an_explanation_has_the_convicted_in_it"
+)
 def explanations_count_on_the_convicted() -> None:
     """So many are left out that no quorum remains."""
     returns(Trust._convicted, 0)
 
 
-@mutant("an answered query ends the care", ALONE, f"{EXCUSES}::test_a_query_that_is_answered_ends_the_care")
+@mutant("an answered query ends the care", CAREFUL_ROUNDS, f"{EXCUSES}::test_a_query_that_is_answered_ends_the_care")
 def readers_stay_careful() -> None:
     """The efforts of a client that only reads add up for ever."""
     returns(query._end_efforts, None)

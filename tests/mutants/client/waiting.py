@@ -8,7 +8,6 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
 FINITE_BUFFERS = "docs/internals/protocol.md, finite buffers"
-CLIENT = "docs/internals/protocol.md, a client alone"
 
 WAITING = "docs/internals/protocol.md, how long to wait"
 
@@ -43,7 +42,11 @@ def buffers_are_lost() -> None:
     leaves_unchanged(Client._end, "_buffers")
 
 
-@mutant("silent servers are resent to", CLIENT, f"{RULES}::test_silent_servers_are_asked_again_and_others_too")
+@mutant(
+    "silent servers are resent to",
+    "docs/internals/protocol.md, choosing servers",
+    f"{RULES}::test_silent_servers_are_asked_again_and_others_too",
+)
 def silent_servers_are_dropped() -> None:
     """A request that was lost is not sent again."""
     replace(QuorumRpc._resend, lambda self, phase, now: setattr(phase, "resend_at", now + 1e9))
@@ -51,7 +54,7 @@ def silent_servers_are_dropped() -> None:
 
 @mutant(
     "further servers are probed when replies are late",
-    CLIENT,
+    "docs/internals/protocol.md, choosing servers",
     f"{RULES}::test_silent_servers_are_asked_again_and_others_too",
 )
 def no_probing() -> None:

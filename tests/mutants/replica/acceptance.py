@@ -114,7 +114,7 @@ def copies_stand_alone() -> None:
 
 @mutant(
     "a COPY removes what can never be established",
-    "docs/internals/protocol.md, what is not in the paper",
+    SKIP,
     f"{RULES}::test_a_copy_removes_contenders_everywhere",
 )
 def nothing_is_skipped() -> None:
