@@ -1,4 +1,4 @@
-"""The formats that this program speaks and stores, by the marks that its code writes; upgrade.md has them all."""
+"""The formats that this program speaks and stores, by the marks that its code writes; formats.md has them all."""
 
 from qunfs.block_server import store as blocks
 from qunfs.blocks import tree

@@ -1,1 +1,1 @@
-"""A whole namespace as one file of text lines, and such a file as a whole namespace: backup.md has the format."""
+"""A whole namespace as one file of text lines, and such a file as a whole namespace: formats.md has the format."""

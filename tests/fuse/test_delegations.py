@@ -1,4 +1,4 @@
-"""semantics.md, "Delegations and async" and "Many clients", between a real holder and another real mount.
+"""semantics.md, "Delegations and writeback" and "Many clients", between a real holder and another real mount.
 
 What follows when a holder with unsent changes is killed or cut off is in test_unsent.py.
 """

@@ -128,7 +128,7 @@ def test_the_program_tells_version_and_formats() -> None:
     assert first == f"qunfs {qunfs.__version__}"
     formats = dict(line.split(" format: ") for line in others)
     assert {"wire", "replica data", "dump"} <= set(formats)
-    table = (native.ROOT / "docs/guides/upgrade.md").read_text()
+    table = (native.ROOT / "docs/reference/formats.md").read_text()
     marks = [mark.partition(" (")[0] for mark in formats.values() if mark.startswith("qunfs")]
     assert [mark for mark in marks if f"`{mark}`" not in table] == []
 
