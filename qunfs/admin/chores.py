@@ -122,7 +122,7 @@ class Chores:
         until = trio.current_time() + _PATIENCE_S_MIN / 2
         while (told := await self._ask(server, chore)).get("chore") != chore:
             if trio.current_time() > until:
-                raise _Left("does not heed this client; see that it has the newest cluster.toml")
+                raise _Left("ignores this client; check that it has the newest cluster.toml")
             await trio.sleep(_ASK_EVERY_S)
         return told
 
@@ -152,4 +152,4 @@ def _require_able(chore: Chore, told: Told) -> None:
     if not is_whole(told):
         raise _Left("is rebuilding" if is_learning(told) else "is starting")
     if told.get("room") == "none" if chore is Chore.BURY else is_full(told):  # burial frees pages within the file
-        raise _Left("has no room on its disk to work with; free some space there")
+        raise _Left("has too little free space on its disk; free some there")

@@ -49,7 +49,7 @@ def _too_many(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> list[str]
     silent = loaded.n - len(answering)
     return [
         f"{len(wrong)} with a wrong clock and {silent} that do not answer are {len(wrong) + silent} faults, more than "
-        f"this cluster stands (t={loaded.t}): updates wait"
+        f"this cluster tolerates (t={loaded.t}): updates wait"
     ]
 
 

@@ -26,5 +26,5 @@ def full_disks(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> list[str
     others = [row["server"] for row in rows if row["state"] == "running" and row["server"] not in full]
     means = f"the others go on without {'them' if len(full) > 1 else 'it'}"
     if loaded.quorums.lacking(mask_of(others)):
-        means = "nothing new can be made until there is room; removing goes on"
-    return [f"no room on the disk of {named('replica', full)}: {means}"]
+        means = "nothing can be created until there is free space; removing still works"
+    return [f"no free space on the disk of {named('replica', full)}: {means}"]

@@ -117,7 +117,7 @@ class _Check:
         quorums, working = self._loaded.quorums, self._loaded.n - len(self._block_faults)
         with_room = [row["server"] for row in rows if row["state"] == "running" and not is_full(row)]
         if any(map(is_full, rows)) and quorums.lacking(mask_of(with_room)):
-            return "nothing new can be made: too few replicas have room"
+            return "nothing can be created: too few replicas have free space"
         if self._block_faults and working < copies(quorums):
             return f"a block was stored by {counted(working, 'block server')}, and needs {copies(quorums)}"
         return None
@@ -127,13 +127,13 @@ class _Check:
         for row in rows:
             faults = {
                 row["cause"]: row["cause"],
-                "is learning its data from the others": is_learning(row),
+                "is rebuilding": is_learning(row),
                 STARTING: is_starting(row),
                 "serves, but too few others have noted how recent its data is": links.is_unnoted(row),
                 "disk full": is_full(row),
                 "has damaged data": row.get("damaged_objects"),
-                "goes by an older cluster.toml": (version_of(row) or latest) < latest,
-                "goes by a fork of this machine's cluster.toml": row["server"] in forks,
+                "uses an older cluster.toml": (version_of(row) or latest) < latest,
+                "uses a fork of this machine's cluster.toml": row["server"] in forks,
             }
             yield from (f"replica {row['server']}: {text}" for text, is_so in faults.items() if is_so)
         yield from links.complaints(rows)

@@ -116,7 +116,7 @@ def require_redundancy(loaded: "Cluster", server: int) -> None:
     """Raises LocalError when a server that begins anew would have nobody to learn from, however well the others are."""
     if not loaded.quorums.contains_quorum(mask_of([one for one in range(loaded.n) if one != server])):
         raise LocalError(
-            f"server {server} cannot begin anew: the cluster has no server to spare (t = 0), so all files would be "
+            f"server {server} cannot be rebuilt: the cluster has no server to spare (t = 0), so all files would be "
             "lost; move its data, or make a new cluster and load a dump into it"
         )
 
@@ -126,13 +126,11 @@ def require_spare(loaded: "Cluster", fresh: Sequence[int], others: Sequence[int]
     everybody = (1 << loaded.n) - 1
     if loaded.quorums.contains_quorum(everybody & ~mask_of([*fresh, *others])):
         return
-    stands = f"and the cluster stands {loaded.t} without data at a time"
+    stands = f"and the cluster tolerates {loaded.t} without data at a time"
     if others:
-        what = (
-            "does not answer, starts, or still learns" if len(others) == 1 else "do not answer, start, or still learn"
-        )
+        what = "is down, starting or rebuilding" if len(others) == 1 else "are down, starting or rebuilding"
         raise LocalError(
-            f"{servers(fresh)} cannot begin anew now: {servers(others)} {what} anew, {stands}; "
+            f"{servers(fresh)} cannot start empty now: {servers(others)} {what}, {stands}; "
             f"see: qunfs status {shlex.quote(str(loaded.directory))}"
         )
     raise LocalError(

@@ -54,5 +54,5 @@ def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
     for one in litter_objects(loaded, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])
         lines.append(f"client {one['name']} has littered {one['objects']:,} unused ids; replicas limit that")
-        lines.append(f"  mend the program that uses this name, or: {remove}")
+        lines.append(f"  fix the program that uses this name, or: {remove}")
     return lines

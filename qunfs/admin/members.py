@@ -35,14 +35,14 @@ def reload_replicas(loaded: "Cluster", pause_s: float, show: Callable[[str], Non
     running.sort(key=lambda server: _keys_made(loaded, server))
     refused: list[str] = []
     for place, server in enumerate(running):
-        show(f"{place} of {len(running)} replicas have taken it over")
+        show(f"{place} of {len(running)} replicas have reloaded it")
         try:
             word = reloading.reload(loaded, server)
         except LocalError as error:
             refused.append(str(error))
             continue
         if word is not None and word.refused:
-            refused.append(f"server {server} goes on by version {word.version}: {word.refused}")
+            refused.append(f"server {server} still uses version {word.version}: {word.refused}")
         time.sleep(pause_s)
     if refused:
         raise LocalError("; ".join(refused))
@@ -110,7 +110,7 @@ def _require_newest(loaded: "Cluster", answers: "Answers") -> None:
 
     latest, forks = newest(loaded, answers), forked(loaded, answers)
     if latest > loaded.version:
-        what = f"is version {loaded.version}, and replicas go by version {latest}"
+        what = f"is version {loaded.version}, and replicas use version {latest}"
     elif loaded.quorums.exceeds_malevolent(mask_of(forks)):
         what = f"was not made from the file of {_replicas(forks)}"
     else:
@@ -147,12 +147,10 @@ def require_others(loaded: "Cluster", server: int) -> None:
     if not suffices(usable):
         silent = [one for one in range(loaded.n) if one != server and answers[one] is None]
         reasons += [f"{_replicas(silent)} do{'es' if len(silent) == 1 else ''} not answer"] if silent else []
-        reasons += (
-            [f"{_replicas(anew)} still {'starts or learns' if len(anew) == 1 else 'start or learn'}"] if anew else []
-        )
+        reasons += [f"{_replicas(anew)} {'is' if len(anew) == 1 else 'are'} starting or rebuilding"] if anew else []
         reasons += [one.text for one in older(loaded, answers, ()) if one.version is not None]
     reasons += [
-        f"{record.mountpoint} goes by version {record.file_version}"
+        f"{record.mountpoint} uses version {record.file_version}"
         for record in _mounts(loaded)
         if record.file_version < loaded.version
     ]

@@ -73,11 +73,11 @@ def older(loaded: "Cluster", answers: Answers, records: "Sequence[MountRecord]")
             text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
             found.append(Older(f"replica {server}", version, text))
         elif version is not None and version < latest:
-            found.append(Older(f"replica {server}", version, f"replica {server} goes by version {version}"))
+            found.append(Older(f"replica {server}", version, f"replica {server} uses version {version}"))
     names = {client.name for client in loaded.clients}
     for record in records:
         if record.file_version < latest and record.client in names:  # others were removed, and never go by it
-            text = f"{record.mountpoint} goes by version {record.file_version}"
+            text = f"{record.mountpoint} uses version {record.file_version}"
             found.append(Older(record.mountpoint, record.file_version, text))
     for client, missed in cut_off(loaded, answers):
         which = f"replica{'s' if missed & missed - 1 else ''} {', '.join(map(str, servers_of(missed)))}"

@@ -65,6 +65,6 @@ def start(
 def has_lost_data(directory: Path, server: int) -> str:
     """What to say of a replica that :func:`start` returns."""
     return (
-        f"server {server} has no data any more and learns it from the others; do not stop another one before: "
+        f"server {server} has no data any more and is rebuilt from the others; do not stop another one before: "
         f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
     )

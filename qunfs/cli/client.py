@@ -42,7 +42,7 @@ class Squash(StrEnum):
 def top() -> None:
     """List clients, add and remove them, give them other keys.
 
-    Each change makes the next version of cluster.toml, and the replicas that run on this machine take it over at once.
+    Each change makes the next version of cluster.toml, and the replicas that run on this machine reload it at once.
 
     \b
     Example:
@@ -114,14 +114,14 @@ def add(
 ) -> None:
     """Add a client.
 
-    It gets keys in DIR/clients/NAME, and may mount as soon as replicas go by the new cluster.toml.
+    It gets keys in DIR/clients/NAME, and may mount as soon as replicas use the new cluster.toml.
 
     \b
     Example:
       qunfs client add c carol
       qunfs client add c guest --rights ro --squash root --uids 1000-1999
 
-    Exit codes: 0 added, 1 not added, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    Exit codes: 0 added, 1 not added, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import changing
 
@@ -139,14 +139,14 @@ def add(
 def remove(first: First, second: Second = None) -> None:
     """Remove a client.
 
-    Replicas refuse it as soon as they go by the new cluster.toml; what it is at then is cut off.  The names and
+    Replicas refuse it as soon as they use the new cluster.toml; its running operations are cut off.  The names and
     attributes that it has made stay, and so do the contents of its files, in DIR/clients/NAME.
 
     \b
     Example:
       qunfs client remove c carol
 
-    Exit codes: 0 removed, 1 not removed, or a replica did not take the file over (one line says why), 2 wrong usage.
+    Exit codes: 0 removed, 1 not removed, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import changing
     from qunfs.host import mounts
@@ -167,13 +167,13 @@ def remove(first: First, second: Second = None) -> None:
 def rotate(first: First, second: Second = None) -> None:
     """Give a client other keys.
 
-    Its mounts on this machine go on with them; the old ones are refused as soon as replicas go by the new cluster.toml.
+    Its mounts on this machine go on with them; the old ones are refused as soon as replicas use the new cluster.toml.
 
     \b
     Example:
       qunfs client rotate c carol
 
-    Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import changing
 
@@ -200,7 +200,7 @@ def quota(
       qunfs client quota c carol --size 20G
       qunfs client quota c carol --size none
 
-    Exit codes: 0 set, 1 not set, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    Exit codes: 0 set, 1 not set, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import changing
 

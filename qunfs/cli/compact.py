@@ -1,4 +1,4 @@
-"""``qunfs compact``: have the replicas give room back now."""
+"""``qunfs compact``: have the replicas give disk space back now."""
 
 import json
 import shlex
@@ -29,14 +29,16 @@ def compact(
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")] = False,
     wait: Annotated[
         float,
-        typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long to wait for a quorum, or a laggard."),
+        typer.Option(
+            min=1.0, callback=finite, metavar="SECONDS", help="How long to wait for a quorum, or a slow replica."
+        ),
     ] = 30.0,
 ) -> None:
-    """Have the replicas give unused room back now.
+    """Have the replicas give unused disk space back now.
 
     They do what they would do by themselves in time: shrink what was removed at least bury_after ago to tombstones,
     drop old versions, and, one after the other, rewrite their databases.  They serve meanwhile, wherever they run.
-    Each needs room for a second copy of what it has in use.  It says what was freed, and what must still wait.
+    Each needs free space for a second copy of what it has in use.  It says what was freed, and what must still wait.
 
     \b
     Example:
@@ -114,7 +116,7 @@ def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
     if outcome["objects_waiting"]:
         _tell_of_waiting(loaded, outcome, [row["server"] for row in left])
     if loaded.replicates_contents:
-        tell(f"blocks are not counted here; for their room: qunfs contents gc {shlex.quote(str(loaded.directory))}")
+        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {shlex.quote(str(loaded.directory))}")
 
 
 def _tell_of_waiting(loaded: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:

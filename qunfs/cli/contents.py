@@ -63,9 +63,9 @@ def gc(
     *,
     context: typer.Context,
 ) -> None:
-    """Free the room of removed and overwritten contents.
+    """Free the space of removed and overwritten contents.
 
-    One run marks the blocks that no file names, and a run after the grace deletes them.  To get the room at once, stop
+    One run marks the blocks that no file names, and a run after the grace deletes them.  To get the space at once, stop
     all mounts, NFS servers and pushes that write, and give a grace of 0.
 
     \b

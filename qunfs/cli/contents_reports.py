@@ -46,7 +46,9 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
     if waiting := sum(swept.waiting_bytes for swept in done.servers):
-        print(f"{size(waiting)} can go {grace} after a run has marked them; for room now see: qunfs contents gc --help")
+        print(
+            f"{size(waiting)} can go {grace} after a run has marked them; to free it now see: qunfs contents gc --help"
+        )
 
 
 def tell_scrubbed(done: "Scrubbed") -> None:
@@ -58,7 +60,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
         print(f"{path}: cannot be read in full; restore it or remove it")
     if done.local_files:
         print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
-    outcome = f"{done.mended} mended, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
+    outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
 
 

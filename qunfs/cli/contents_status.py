@@ -123,7 +123,7 @@ class ContentsStatus:
             f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self._copies}{stuck}"
         )
         if any(row["state"] == "full" for row in rows):
-            tell(f"to make room, remove files and run: qunfs contents gc {where}")
+            tell(f"to free space, remove files and run: qunfs contents gc {where}")
         for client in self._loaded.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self._use(client)) or quota:

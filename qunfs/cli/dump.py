@@ -44,7 +44,7 @@ def dump(
     """Write the whole namespace to a file, from which qunfs load makes it again.
 
     Names, attributes, links, extended attributes, and which store has the contents; not the contents themselves.
-    FILE is there when it is whole, and not before.  Mounts may go on working meanwhile.
+    FILE appears only when it is complete.  Mounts may go on working meanwhile.
 
     \b
     Example:
@@ -89,7 +89,7 @@ def _tell(written: "Written") -> None:
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
     if not written.moment:
-        say("the tree is whole, but not as it was at one moment: files were changed all the time")
+        say("the tree is complete, but not as it was at one moment: files were changed all the time")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and places set right"
         say(f"the namespace has faults: {done}; qunfs fsck says which")

@@ -22,7 +22,7 @@ def enable(
     """Turn replicated contents on.
 
     The clients of this machine get the key, and replicas that run here start their block servers.  Mounts must be
-    made anew.  It cannot be undone.  Run it on one machine only; if it was cut short, run it there again.
+    restarted.  It cannot be undone.  Run it on one machine only; if it was cut short, run it there again.
 
     \b
     Example:

@@ -46,7 +46,7 @@ def fsck(
 
     Names, link counts, directories and their order, objects that no name leads to: all of it is read through quorums,
     and looked at again before it is called a fault, so that mounts may go on working meanwhile.  Replicas that are
-    behind are normal, and are told of; one that contradicts the others is a fault.  Local contents are those of
+    behind are normal, and are listed; one that contradicts the others is a fault.  Local contents are those of
     the client that this runs as, while nobody mounts with it.  Of replicated contents it counts the copies.
 
     With --repair: names of nothing go, counts and directories are set right, what has no name gets one in

@@ -35,8 +35,8 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
     with Status() as status:
         running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
     if running:
-        go = "goes" if len(running) == 1 else "go"
-        say(f"{named('replica', sorted(running))} of this machine {go} by version {loaded.version}")
+        use = "uses" if len(running) == 1 else "use"
+        say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version}")
     return running
 
 
@@ -45,5 +45,5 @@ def await_clients(
 ) -> None:
     """Wait for the clients of this machine, and name the mounts that take too long."""
     for record in members.await_mounts(loaded, server, seconds_min):
-        what = "goes by an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
+        what = "uses an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
         say(f"{record.mountpoint} {what}; its log says why: {record.log}")

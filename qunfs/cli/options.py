@@ -33,7 +33,7 @@ ListenOption = Annotated[
 ClientName = Annotated[
     str | None,
     typer.Option(
-        "--client", metavar="NAME", help="Client to appear as; by default the first whose keys this machine has."
+        "--client", metavar="NAME", help="Client to act as; by default the first whose keys this machine has."
     ),
 ]
 

@@ -1,4 +1,4 @@
-"""``qunfs rebuild``: have a server learn anew what it had stored, and wait until it has."""
+"""``qunfs rebuild``: rebuild a server's data from the others, and wait for that."""
 
 import shlex
 from typing import TYPE_CHECKING, Annotated, Any, Final
@@ -39,23 +39,22 @@ def rebuild(
     client: ClientName = None,
     wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
 ) -> None:
-    """Have a server learn from the others what it had stored.
+    """Rebuild a server's data from the other servers.
 
-    A server whose data is gone does that by itself when it starts; this starts it if it is this machine's and does not
-    run, shows how far it is, and returns when it knows everything.  Interrupting it stops only the waiting.  What
-    a client has left half done, so that nobody can say what became of it, is settled on the way.  With replicated
-    contents it then gives the server the blocks that it lacks.
+    A server whose data is gone begins to rebuild when it starts.  This command starts it if it is on this machine,
+    shows its progress, and returns when it is ready.  Interrupting the command does not stop the server.  On the way
+    it settles updates that clients have left half done.  With replicated contents it then copies the missing blocks.
 
-    It counts as faulty until then.  With --from-nothing it is refused while others are down or learning themselves, if
-    the cluster does not stand one more; --force is for machines without a client's keys, which cannot tell.  Look at
-    qunfs status on another one first: the data of too many servers at once is not learnt again.
+    A server counts as faulty until it is ready.  So --from-nothing is refused if too many others are down or
+    rebuilding.  Before you add --force, look at qunfs status: if too many servers lose their data at once, none of
+    them can be rebuilt.
 
     \b
     Example:
       qunfs rebuild c --server 3
       qunfs rebuild c --server 3 --from-nothing
 
-    Exit codes: 0 it knows everything, 1 it does not (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 it is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
     from qunfs.admin.learners import require_redundancy
@@ -77,7 +76,7 @@ def rebuild(
         start(loaded, [server], ["--durability", durability.value], lambda _: None, say)
     if not has_keys and loaded.is_here(server):
         say(
-            f"server {server} runs, and learns what it lacks; how far it is can be seen where a client's keys are: "
+            f"server {server} runs, and rebuilds what it lacks; to see how far it is, run where a client's keys are: "
             f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
         )
         if loaded.replicates_contents:
@@ -100,7 +99,7 @@ def rebuild(
     learnt, litter = done
     for line in litter_lines(loaded, litter):
         say(line)
-    say(f"server {server} knows everything that it should" + (f": it has learnt {learnt:,} objects" if learnt else ""))
+    say(f"server {server} is ready" + (f": {learnt:,} objects were rebuilt" if learnt else ""))
     if loaded.replicates_contents:
         _fill_blocks(loaded, server, name, wait)
 
@@ -145,7 +144,7 @@ def _forget(loaded: "Cluster", server: int) -> None:
     units.stop(loaded, [server])
     if loaded.data_directory(server).exists():
         aside = set_aside(loaded.data_directory(server))
-        say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is whole again")
+        say(f"what server {server} had stored is in {shlex.quote(str(aside))}; remove that when it is ready again")
         if (aside / loaded.registers_directory(server).name).exists():
             say("its registers are not rebuilt: it counts as faulty for each until that is written again")
 

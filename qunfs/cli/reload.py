@@ -1,4 +1,4 @@
-"""``qunfs reload``: have replicas take over a changed cluster.toml."""
+"""``qunfs reload``: have replicas reload a changed cluster.toml."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,11 +18,11 @@ def reload(
         bool, typer.Option("--force", help="Keep a file that is older or a fork: it becomes the newest version.")
     ] = False,
 ) -> None:
-    """Have this machine's replicas take over cluster.toml.
+    """Have this machine's replicas reload cluster.toml.
 
-    They do one after the other, go on with what they are at, and keep the connections of all whose keys are as before.
-    Clients that were removed or have other keys are refused from then on.  A replica that cannot take the file over,
-    as when it is older than what it has, goes on as before.  Mounts notice by themselves that the file has changed.
+    They reload one after the other, keep serving, and keep the connections of all whose keys have not changed.
+    Clients that were removed or have other keys are refused from then on.  A replica that cannot use the file,
+    for example an older one, goes on as before.  Mounts notice by themselves that the file has changed.
 
     A file that was not made from the one that this machine has taken is a fork, and is refused with what differs.
 
@@ -30,7 +30,7 @@ def reload(
     Example:
       qunfs reload c
 
-    Exit codes: 0 all that run have taken it over, 1 one has not (one line says why) or none runs, 2 wrong usage.
+    Exit codes: 0 all that run have reloaded it, 1 one has not (one line says why) or none runs, 2 wrong usage.
     """
     from qunfs import cluster
     from qunfs.cli.members import take_over

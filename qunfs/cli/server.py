@@ -26,7 +26,7 @@ Force = Annotated[bool, typer.Option("--force", help="Do it although operations 
 def top() -> None:
     """Give servers other keys, or replace them.
 
-    Each command makes the next version of cluster.toml, and the replicas that run on this machine take it over at once.
+    Each command makes the next version of cluster.toml, and the replicas that run on this machine reload it at once.
     Operations go on meanwhile: they do without the server.
 
     \b
@@ -42,13 +42,13 @@ def top() -> None:
 def rotate(first: First, second: Second = None, force: Force = False) -> None:
     """Give a server other keys.
 
-    It keeps its data and its address.  Until it goes by the new cluster.toml itself, nobody talks to it.
+    It keeps its data and its address.  Until it uses the new cluster.toml itself, nobody talks to it.
 
     \b
     Example:
       qunfs server rotate c 3
 
-    Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import changing
 
@@ -73,17 +73,17 @@ def replace(
     ] = None,
     force: Force = False,
 ) -> None:
-    """Replace a server by one that begins anew.
+    """Replace a server by one that starts empty.
 
     The new one gets keys of its own, the old one is refused from now on.  If it runs on this machine, it is stopped;
-    what it had stored is moved aside, on another machine too.  The new one learns everything from the others.
+    what it had stored is moved aside, on another machine too.  The new one is rebuilt from the others.
 
     \b
     Example:
       qunfs server replace c 3
       qunfs server replace c 3 --address 10.0.0.9:9000
 
-    Exit codes: 0 done, 1 not done, or a replica did not take the new file over (one line says why), 2 wrong usage.
+    Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs import cluster
     from qunfs.admin import units
@@ -147,7 +147,7 @@ def _require_that_it_can_learn(loaded: "Cluster", server: int, force: bool) -> N
     if not loaded.quorums.contains_quorum(mask_of(others) & ~mask_of(unsure)):
         where = shlex.quote(str(loaded.directory))
         raise LocalError(
-            f"a new server {server} could not learn what the old one has: {servers(unsure)} may have no data. After a "
+            f"a new server {server} could not be rebuilt: {servers(unsure)} may have no data. After a "
             f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
             "than t, bring the data back"
         )

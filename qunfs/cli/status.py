@@ -39,12 +39,12 @@ def status(
         float, typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long --check waits for answers.")
     ] = 5.0,
 ) -> None:
-    """Tell how replicas and mounts are.
+    """Show the state of replicas and mounts.
 
     It asks every replica, and says whether operations run or what they wait for.  A replica that does not answer
     within three seconds counts as silent.  It names replicas that cannot reach each other.  If mounts or replicas have
     seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
-    have an honest reason.  It shows what each replica holds, and the room that this takes.  With replicated contents it
+    have an honest reason.  It shows what each replica holds, and the space that it takes.  With replicated contents it
     also shows the block servers, quotas, the last scrub and the mounts of other machines.
 
     \b
@@ -53,7 +53,7 @@ def status(
       qunfs status c --json
       qunfs status c --check
 
-    Exit codes: 0 told, whatever the state; 1 could not be told (one line says why), 2 wrong usage.
+    Exit codes: 0 shown, whatever the state; 1 could not be shown (one line says why), 2 wrong usage.
     With --check: 0 healthy, 1 degraded, 2 down, 3 could not be checked.
     """
     if check:
@@ -150,7 +150,7 @@ def _tell_of_room(rows: Sequence[Row]) -> None:
         if "rewriting" in row:
             tell(f"replica {row['server']} is rewriting its database: {row['rewriting']}% done")
         elif "rewrite_failure" in row:
-            tell(f"replica {row['server']} could not give room back: {row['rewrite_failure']}")
+            tell(f"replica {row['server']} could not give disk space back: {row['rewrite_failure']}")
 
 
 def _tell_of_mounts(
@@ -186,7 +186,7 @@ def _tell_learning(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> None:
     if not learning:
         return
     left = faults_left(loaded, rows)
-    advice = f"the cluster stands {counted(left, 'more fault')} meanwhile" if left else "do not stop another one"
+    advice = f"the cluster tolerates {counted(left, 'more fault')} meanwhile" if left else "do not stop another one"
     for row in learning:
         tell(f"{progress(row['server'], row)}; {advice}")
 

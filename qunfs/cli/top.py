@@ -11,16 +11,17 @@ def top(
     directory: ClusterDirectory,
     client: ClientName = None,
     delay: Annotated[
-        float, typer.Option("-d", "--delay", min=0.1, callback=finite, metavar="SECONDS", help="Time between pictures.")
+        float,
+        typer.Option("-d", "--delay", min=0.1, callback=finite, metavar="SECONDS", help="Time between refreshes."),
     ] = 2.0,
     iterations: Annotated[
-        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Print N pictures and end.")
+        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Print the tables N times and end.")
     ] = None,
 ) -> None:
     """Watch replicas and mounts work.
 
-    It shows what each replica, and each mount of this machine, does per second.  On a terminal the picture is drawn
-    anew until q is pressed.  With -n, or into a pipe, one picture follows the other.
+    It shows what each replica, and each mount of this machine, does per second.  On a terminal the tables are
+    refreshed until q is pressed.  With -n, or into a pipe, they are printed again and again.
 
     \b
     Example:

@@ -127,7 +127,7 @@ async def _look(core: QuClient) -> _Look:
 
 def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
     seconds = now.at - before.at
-    yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(loaded, now.rows)}; figures are per second")
+    yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(loaded, now.rows)}; numbers are per second")
     yield ""
     rows = [_replica(old, new, seconds) for old, new in zip(before.rows, now.rows, strict=True)]
     yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
@@ -144,7 +144,7 @@ def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
 
 
 def _replica(old: Row, new: Row, seconds: float) -> list[Any]:
-    states = {"learning": is_learning(new), "starting": is_starting(new), "disk full": is_full(new)}
+    states = {"rebuilding": is_learning(new), "starting": is_starting(new), "disk full": is_full(new)}
     state = new["cause"] or next((state for state, is_so in states.items() if is_so), "running")
     has_run_on = 0 < old.get("uptime_s", 0) < new.get("uptime_s", 0)
     return [new["server"], state, *_rates(_OF_REPLICAS, old if has_run_on else None, new, seconds)]

@@ -64,7 +64,7 @@ def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
                 mount.settimeout(None)
                 return mount
         mount.close()
-    raise LocalError(f"{mountpoint}: its process does not answer; be the user who has mounted it, or mount it anew")
+    raise LocalError(f"{mountpoint}: its process does not answer; be the user who has mounted it, or mount it again")
 
 
 @contextlib.contextmanager

@@ -34,7 +34,7 @@ def up(
     With replicated contents it also starts "qunfs upkeep", if this machine has a client that may act for root.  Its
     metrics are on the port after the last replica's.
 
-    A replica whose data is gone learns it from the others.  It is not started while too many others do the same.
+    A replica whose data is gone is rebuilt from the others.  It is not started while too many others are rebuilding.
 
     Where the units of "qunfs deploy systemd" are installed, it has systemd start them, with the units' options.
 

@@ -55,7 +55,7 @@ class FileVersions:
         concerned = (finding.server, *finding.others)
         if finding.ground not in _DISAGREEMENTS or all(self._versions.get(s, mine) == mine for s in concerned):
             return finding
-        why = f"; or they know different keys: not all go by the same version of {FILE_NAME}"
+        why = f"; or they know different keys: not all use the same version of {FILE_NAME}"
         return finding._replace(proof=False, text=finding.text + why)
 
     async def _look(self) -> None:
@@ -82,7 +82,7 @@ class FileVersions:
         if latest > max(cluster.version, self._told):
             self._told = latest
             log.warning(
-                "%s here is version %d, replicas go by version %d: bring the newest one here, the mount takes it over",
+                "%s here is version %d, replicas use version %d: bring the newest one here, the mount reloads it",
                 cluster.directory / FILE_NAME,
                 cluster.version,
                 latest,

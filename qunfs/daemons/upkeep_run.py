@@ -94,7 +94,7 @@ async def _require_same_file(core: QuClient) -> None:
             nursery.start_soon(ask, server)
     if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
         raise LocalError(
-            f"replicas go by another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "
+            f"replicas use another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "
             f"which has version {core.cluster.version}: bring the newest one to all machines, and reload"
         )
 
@@ -120,7 +120,7 @@ async def _collect(survey: Survey) -> str:
 async def _scrub(survey: Survey, client: str) -> str:
     done = await Scrub(survey).run()
     await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
-    log.info("scrub: %s in %s; %d mended", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
+    log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
     return done.undone()
 
 
@@ -151,7 +151,7 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
         loaded = taken.checked(cluster.load(directory))
         print(json.dumps([period_s(loaded, job), look(loaded, client, job)]))
     except Exception as error:
-        log.error("%s is put off: %s", job, _cause(error))
+        log.error("%s is postponed: %s", job, _cause(error))
         return 1
     return 0
 

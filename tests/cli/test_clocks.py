@@ -52,7 +52,8 @@ def test_a_wrong_clock_and_a_silent_replica_are_two_faults(made: Cluster) -> Non
     assert refusing(asked) == [4]
     assert what_is_missing(made, asked) == "for 1 of the replicas 1, 4"
     assert complaints(made, asked)[-1] == (
-        "1 with a wrong clock and 1 that do not answer are 2 faults, more than this cluster stands (t=1): updates wait"
+        "1 with a wrong clock and 1 that do not answer are 2 faults, more than this cluster tolerates (t=1): "
+        "updates wait"
     )
 
 

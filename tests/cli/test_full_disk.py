@@ -74,10 +74,11 @@ def test_status_says_what_full_disks_mean(made: Cluster) -> None:
     rows = [{"server": server, "state": "running", "room": "enough"} for server in range(6)]
     assert full_disks(made, rows) == []
     rows[2]["room"] = "short"
-    assert full_disks(made, rows) == ["no room on the disk of replica 2: the others go on without it"]
+    assert full_disks(made, rows) == ["no free space on the disk of replica 2: the others go on without it"]
     rows[4]["room"] = "low"
     assert full_disks(made, rows) == [
-        "no room on the disk of replicas 2, 4: nothing new can be made until there is room; removing goes on"
+        "no free space on the disk of replicas 2, 4: nothing can be created until there is free space; "
+        "removing still works"
     ]
 
 
@@ -99,7 +100,7 @@ def test_everybody_can_make_room(disk: Path, durability: str) -> None:
     assert made > 10
     rooms = [replica["room"] for replica in json.loads(done("status", disk / "c", "--json"))["replicas"]]
     assert sum(room != "enough" for room in rooms) > 1
-    assert "nothing new can be made until there is room" in done("status", disk / "c")
+    assert "nothing can be created until there is free space" in done("status", disk / "c")
     code, verdict = here("status", disk / "c", "--check", "--timeout", PATIENCE_S)
     assert (code, verdict.count(": disk full") > 1) == (2, True), verdict
     for made_one in m.glob("[0-9]*"):

@@ -110,7 +110,7 @@ async def test_only_who_is_concerned_loses_connections(six: Cluster) -> None:
 def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) -> None:
     path = six.directory / "cluster.toml"
     changing.add_client(six.directory, "carol")
-    assert "of this machine go by version 2" in qunfs("reload", six.directory).stderr
+    assert "of this machine use version 2" in qunfs("reload", six.directory).stderr
     newest = path.read_text()
     pids = [processes.replica_pid(six, server) for server in range(six.n)]
     for text, why in (
@@ -125,7 +125,7 @@ def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) ->
         assert "server 0 goes on by version 2" in processes.tail_of(log)
     refused = qunfs("reload", six.directory)
     assert refused.returncode == 1
-    assert "server 5 goes on by version 2: " in refused.stderr
+    assert "server 5 still uses version 2: " in refused.stderr
     path.write_text(newest.replace("version = 2", "version = 1"))
     refused = qunfs("reload", six.directory)
     assert refused.returncode == 1
@@ -149,11 +149,11 @@ def test_a_replica_that_has_not_heard_is_named_and_no_server_gets_other_keys_the
     assert "replica 0: with an older cluster.toml; qunfs reload" in qunfs("up", six.directory).stderr
     told = status(six)
     assert told["older"] == [{"who": "replica 0", "version": 1}]
-    assert "replica 0 goes by version 1" in done("status", six.directory)
+    assert "replica 0 uses version 1" in done("status", six.directory)
     assert "client 1 goes by version 2 of cluster.toml, and this server by version 1: " in log_of(six, 0)
     refused = qunfs("server", "rotate", six.directory, "3")
     assert refused.returncode == 1
-    assert "operations would wait while server 3 gets other keys: replica 0 goes by version 1. See: " in refused.stderr
+    assert "operations would wait while server 3 gets other keys: replica 0 uses version 1. See: " in refused.stderr
     assert load(six.directory).version == 2
     done("server", "rotate", six.directory, "0")
 
@@ -295,7 +295,7 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
     try:
         done("up", ours, "--durability", "async")
         done("client", "remove", ours, "lost")
-        assert "is version 1, and replicas go by version 2" in qunfs("client", "add", missed, "new").stderr
+        assert "is version 1, and replicas use version 2" in qunfs("client", "add", missed, "new").stderr
         changing.add_client(missed, "new")  # as while no replica answers
         shutil.copy(missed / "cluster.toml", ours)
         for words in (("reload", ours), ("fsck", ours), ("nfs", ours, "--listen", "127.0.0.1:0")):

@@ -50,7 +50,7 @@ async def test_bad_macs_are_no_proof_while_files_differ(made: Cluster) -> None:
     core.versions[1] = 1
     (judged,) = await versions.judged(outvoted(made))
     assert (judged.proof, judged.ground) == (False, Ground.BAD_MACS)
-    assert "not all go by the same version of cluster.toml" in judged.text
+    assert "not all use the same version of cluster.toml" in judged.text
     assert core.forgiven == []
     asked = core.asked
     await versions.judged(outvoted(made))
@@ -83,7 +83,7 @@ async def test_an_older_mount_says_so_once_if_more_say_it_than_can_lie(
         await versions.judged([])
         await versions.judged([])
     (line,) = caplog.messages
-    assert "cluster.toml here is version 1, replicas go by version 7" in line
+    assert "cluster.toml here is version 1, replicas use version 7" in line
 
 
 def test_nonsense_of_replicas_makes_nobody_older(made: Cluster) -> None:

@@ -46,7 +46,7 @@ def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pyte
 
     told = "".join(outputs)
     assert exit_in(told) == ["exit 1", "exit 2"]
-    assert "server 3 knows everything" in told
+    assert "server 3 is ready" in told
     assert "replica 3: refused" in told
     assert "replica 4: " in told
     for server in range(6):
