@@ -14,7 +14,7 @@ import pytest
 from tests.support.namespaces import with_own_mounts
 
 PATIENCE_S = 240
-DOCS = Path(__file__).parents[2] / "docs"
+GUIDES = Path(__file__).parents[2] / "docs/guides"
 _PATH = f"{Path(__file__).with_name('stand_ins')}:{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
 _ENVIRONMENT = {**os.environ, "PATH": _PATH}
 _PRIVATE = ("--net", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -66,4 +66,4 @@ def private_site() -> Iterator[Site]:
 
 def commands_under(heading: str) -> str:
     """The first block of shell commands in a section of the page on deploying."""
-    return re.search(rf"\n## {heading}\n.*?```sh\n(.*?)```", (DOCS / "deploying.md").read_text(), re.DOTALL)[1]
+    return re.search(rf"\n## {heading}\n.*?```sh\n(.*?)```", (GUIDES / "deploying.md").read_text(), re.DOTALL)[1]

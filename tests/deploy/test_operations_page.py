@@ -1,4 +1,4 @@
-"""A new operator types what operations.md shows, on eight machines.  --rewrite-golden renews the page's output."""
+"""A new operator types what the guides show, on eight machines, and sees the output that they quote."""
 
 import re
 import shutil
@@ -6,10 +6,10 @@ import time
 
 import pytest
 
-from tests.deploy.site import DOCS, PATIENCE_S, Site
+from tests.deploy.site import GUIDES, PATIENCE_S, Site
 from tests.support.programs import needs_fuse
 
-PAGE = DOCS / "operations.md"
+PAGES = ("deploying.md", "monitoring.md", "operations.md")
 STEP = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
 """The machine, the command with its further lines, and the output."""
 VARYING = re.compile(r'\d (bytes|[kMGT]B)|filesystem="\w+"|time-out|unreachable')
@@ -38,10 +38,10 @@ def exit_in(output: str) -> list[str]:
 
 @needs_fuse
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl: run scripts/setup --for-tests")
-def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pytest.FixtureRequest) -> None:
+def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site) -> None:
     for server in range(7):
         site.add(f"server{server}", f"10.0.0.1{server}")
-    steps = STEP.findall(PAGE.read_text())
+    steps = [step for page in PAGES for step in STEP.findall((GUIDES / page).read_text())]
     outputs = [typed(site, *step) for step in steps]
 
     told = "".join(outputs)
@@ -60,8 +60,5 @@ def test_a_cluster_is_set_up_watched_broken_and_mended(site: Site, request: pyte
     assert site.run("admin", "cmp /mnt/other/bash /bin/bash; cat /mnt/other/note") == "still here\n"
     site.run("admin", "qunfs umount /mnt/qunfs; systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049")
 
-    if request.config.getoption("--rewrite-golden"):
-        PAGE.write_text(STEP.sub(lambda step: f"{step[1]}# {step[2]}{outputs.pop(0)}", PAGE.read_text()))
-    else:
-        for (_, command, shown), output in zip(steps, outputs, strict=True):
-            assert words_in(shown) <= words_in(output), f"the page is out of date:\n{command}{output}"
+    for (_, command, shown), output in zip(steps, outputs, strict=True):
+        assert words_in(shown) <= words_in(output), f"the page is out of date:\n{command}{output}"

@@ -156,7 +156,7 @@ def test_without_the_kernels_word_only_a_reserved_port_counts(monkeypatch, caplo
 
 def test_every_documented_mount_is_without_set_id_programs_and_devices():
     repository = Path(__file__).parents[2]
-    text = "".join(page.read_text() for page in (repository / "README.md", *repository.glob("docs/*.md")))
+    text = "".join(page.read_text() for page in (repository / "README.md", *repository.glob("docs/**/*.md")))
     options = re.findall(r"vers=3,\S+", text)
     assert options
     assert [one for one in options if "nosuid,nodev" not in one] == []
