@@ -5,7 +5,7 @@ uses them, so they cost nothing: ``qunfs.old_names`` imports this module when a 
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import partial, wraps
 from typing import Any, Final
 
@@ -18,6 +18,9 @@ Function = Callable[..., Any]
 _MEANS_FIELDS: Final = (
     *("identity", "quorums", "registry", "uniform", "wall_ns", "limits", "rpc", "trust", "cache", "planner"),
     *("counters", "sequence"),
+)
+_OPEN_FILE_FIELDS: Final = (
+    *("object", "attributes", "users", "handles", "fd", "loaded", "removed", "dirty", "reads_only", "marked", "cut"),
 )
 _JOB_FIELDS: Final = (
     *("obj", "target", "hosts", "give_up", "asker", "record", "answer"),
@@ -81,6 +84,22 @@ def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
     if len(args) > place and not isinstance(args[place], bool):
         return new(**_by_name(_JOB_FIELDS, args, kwargs))
     return new(*args, **kwargs)
+
+
+def open_file(new: Function, /, *args: Any, **kwargs: Any) -> Any:
+    """What is known of the contents were fields of the file itself."""
+    from qunfs.vfs.open_file import LocalState, ReplicatedState
+
+    if len(args) > len(_OPEN_FILE_FIELDS):
+        raise TypeError(f"at most {len(_OPEN_FILE_FIELDS)} positional arguments are taken, not {len(args)}")
+    named = _by_name(_OPEN_FILE_FIELDS, args, kwargs)
+    named.pop("writers", None)
+    local, replicated = (
+        {each.name: named.pop(each.name) for each in fields(part) if each.name in named}
+        for part in (LocalState, ReplicatedState)
+    )
+    state = ReplicatedState(**replicated) if replicated.get("draft") else None
+    return new(**{"local": LocalState(**local), "replicated": state, **named})
 
 
 def _by_name(names: tuple[str, ...], args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:

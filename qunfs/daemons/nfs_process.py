@@ -31,7 +31,6 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_reports import Announcer
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
-from qunfs.fuse_client.errors import StatusError
 from qunfs.host import mounts, whereabouts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
@@ -52,6 +51,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, FolderInUse, raise_descriptor_limit
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.gathering import gathering
 from qunfs.vfs.replication import replicating
 

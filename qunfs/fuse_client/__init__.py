@@ -1,1 +1,1 @@
-"""The FUSE front-end: mounts a qunfs namespace with file contents kept locally."""
+"""The FUSE front-end: translates the kernel's requests for the metadata service and the file layer."""

@@ -1,33 +1,22 @@
-"""Attributes on their way to the kernel: the cache, the conversion, and what relatime does to them.
-
-A cached fattr3 serves as long as the kernel itself would have kept it, counted from when it was fetched: what is handed
-on carries only the rest of that time, so that nothing is ever older than the attribute time-out.  ctime grows with
-every change of an object, which tells older attributes from newer ones when replies overtake each other.
-"""
+"""Attributes on their way to the kernel."""
 
 import ctypes
 import os
 import stat
-import time
-from collections import OrderedDict
-from collections.abc import Callable
 from typing import Final
 
 import pyfuse3
 
-from qunfs.nfs.types import fattr3, ftype3, wcc_data
+from qunfs.nfs.types import fattr3, ftype3
+from qunfs.old_names import attributes_of
 
-ATTRIBUTES_MAX: Final = 65_536
-"""Objects whose attributes are cached; about 30 MiB."""
+__getattr__ = attributes_of(__name__)
 
 BLOCK_BYTES: Final = 512
 """What st_blocks counts in."""
 
 PREFERRED_BYTES: Final = 65_536
 """st_blksize: stdio writes in pieces of this size, and every piece is a request of its own."""
-
-RELATIME_NS: Final = 24 * 3600 * 1_000_000_000
-"""An access time older than a day is renewed even if nothing was written since (mount(8), relatime)."""
 
 _MAJOR_MASK: Final = (1 << 12) - 1
 _MINOR_MASK: Final = (1 << 20) - 1
@@ -45,65 +34,6 @@ _FORMAT: Final = {
 
 TYPE_OF_FORMAT: Final = {value: key for key, value in _FORMAT.items()}
 """ftype3 by the S_IFMT bits of a mode."""
-
-
-class AttributeCache:
-    """The newest attributes known of each object, for ``lifetime_s`` after they were fetched."""
-
-    def __init__(
-        self, lifetime_s: float, now: Callable[[], float] = time.monotonic, capacity: int = ATTRIBUTES_MAX
-    ) -> None:
-        self._lifetime_s = lifetime_s
-        self.now: Final = now
-        """To be read before attributes are asked for, and passed to :meth:`learn` with them."""
-        self._capacity = capacity
-        self._known: OrderedDict[int, tuple[fattr3, float]] = OrderedDict()
-
-    def learn(self, attributes: fattr3 | None, asked: float) -> None:
-        """Keep attributes that a service gave, unless newer ones are known."""
-        if attributes is None:
-            return
-        obj, known = attributes.fileid, self._known
-        held = known.get(obj)
-        if held is not None:
-            newest, when = held
-            if newest.ctime > attributes.ctime or (newest.ctime == attributes.ctime and when > asked):
-                return
-            known.move_to_end(obj)
-        known[obj] = (attributes, asked)
-        if len(known) > self._capacity:
-            known.popitem(last=False)
-
-    def learn_wcc(self, obj: int, wcc: wcc_data, asked: float) -> None:
-        """Keep what an update said of an object that it changed; if it said nothing, what was known is void."""
-        if wcc.after is None:
-            self.forget(obj)
-        else:
-            self.learn(wcc.after, asked)
-
-    def forget(self, obj: int) -> None:
-        """Drop what is known of an object, because it changed in an unknown way or is no more."""
-        self._known.pop(obj, None)
-
-    def fresh(self, obj: int) -> tuple[fattr3, float] | None:
-        """Attributes that the kernel may still be given, and when they were asked for."""
-        held = self._known.get(obj)
-        return held if held is not None and held[1] + self._lifetime_s > self.now() else None
-
-    def newest(self, obj: int) -> tuple[fattr3, float] | None:
-        """The newest attributes that were seen, however old, and when they were asked for."""
-        return self._known.get(obj)
-
-    def left(self, asked: float) -> float:
-        """For how many more seconds attributes asked for then may be kept."""
-        left = asked + self._lifetime_s - self.now()
-        return left if left > 0.0 else 0.0
-
-
-def relatime_due(attributes: fattr3, now_ns: int) -> bool:
-    """Whether a read moves the access time (relatime: it is not newer than the last change, or a day old)."""
-    atime = attributes.atime
-    return atime <= attributes.mtime or atime <= attributes.ctime or now_ns - atime >= RELATIME_NS
 
 
 def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:

@@ -5,11 +5,11 @@ from types import TracebackType
 
 import pyfuse3
 
-from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.fuse_client.directories import Directories
 from qunfs.nfs.types import RENAME3res, fattr3, wcc_data
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import ABSENT, NameCache
 

@@ -10,15 +10,13 @@ import pyfuse3
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
 
 GROUPS_LIFETIME_S: Final = 1.0
 """How long the groups of a process are believed: reading them costs more than the rest of a cached request."""
 
 PROCESSES_MAX: Final = 1024
 """Processes whose credentials are remembered."""
-
-SUPERUSER: Final = Credentials(0, 0)
-"""What most requests of uid 0 come with."""
 
 
 class CredentialCache:

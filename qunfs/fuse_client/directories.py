@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final, TypeGuard
 
-from qunfs.fuse_client.errors import check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, entryplus3, fattr3, nfsstat3
 from qunfs.objects.permissions import SEARCH, granted
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import check
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import Mark, NameCache
 

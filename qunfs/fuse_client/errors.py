@@ -10,6 +10,7 @@ import pyfuse3
 
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
+from qunfs.old_names import attributes_of
 from qunfs.protocol.model.errors import (
     JournalUnwritable,
     NoRoom,
@@ -18,6 +19,9 @@ from qunfs.protocol.model.errors import (
     OutcomeUnknown,
     WrongClock,
 )
+from qunfs.vfs.errors import StatusError
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger(__name__)
 
@@ -54,25 +58,7 @@ _ERRNO_OF: Final = {
 }
 """Statuses that no system call can be told about (cookies, verifiers, server faults) come out as EIO."""
 
-GONE: Final = frozenset({nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_BADHANDLE})
-"""How a service says that an object is no more."""
-
-
 FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
-
-
-class StatusError(Exception):
-    """A service refused; :func:`handler` turns the status into an errno."""
-
-    def __init__(self, status: nfsstat3) -> None:
-        super().__init__(status.name)
-        self.status = status
-
-
-def check(status: nfsstat3) -> None:
-    """Raise StatusError unless a procedure succeeded."""
-    if status is not nfsstat3.NFS3_OK:
-        raise StatusError(status)
 
 
 def errno_of(status: nfsstat3) -> int:

@@ -8,12 +8,12 @@ import errno
 import pyfuse3
 
 from qunfs.fuse_client.attributes import entry_attributes
-from qunfs.fuse_client.errors import GONE
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
-from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import Files, OpenFile
+from qunfs.vfs.errors import GONE
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import OpenFile
 
 
 class AttributeReader:
@@ -48,10 +48,8 @@ class AttributeReader:
 
         ``asked``: when the attributes were asked for; ``bound``: when the name was, if not at the same time.
         """
-        self._files.longer.discard(attributes.fileid)
         seen = self._files.seen_here(attributes)
-        if REPLICATED in self._files.stores:
-            self._files.kernel_sizes.answered(seen.fileid, seen.size)
+        self._files.kernel.answered(seen.fileid, seen.size)
         entry_timeout = (asked if bound is None else bound) + self._entry_timeout - self._cache.now()
         return entry_attributes(seen, self._cache.left(asked), entry_timeout if entry_timeout > 0.0 else 0.0)
 

@@ -6,15 +6,18 @@ while such a mapping was there; any other write moves it.
 """
 
 import mmap
-import os
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from qunfs.old_names import attributes_of
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.files import OpenFile, mode_once_written
+from qunfs.vfs.files import mode_once_written
+from qunfs.vfs.open_file import OpenFile
+
+__getattr__ = attributes_of(__name__)
 
 WRITTEN_BACK_S: Final = 40.0
 """When the kernel has written what was in a mapping at a time: pages are old after 30 s, and looked for every 5."""
@@ -50,11 +53,6 @@ def time_is_set(file: OpenFile, threads: Iterable[int]) -> Iterator[None]:
     except BaseException:
         file.time_stands_until = 0.0
         raise
-
-
-def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size: int) -> bool:
-    """:func:`is_write_back` for local contents."""
-    return bool(file.time_stands_until) and is_write_back(file, writer, os.fstat(fd).st_size, offset, size)
 
 
 def is_write_back(file: OpenFile, writer: Credentials, length: int, offset: int, size: int) -> bool:

@@ -11,7 +11,7 @@ from qunfs.fuse_client.cache_updates import void_in_kernel
 from qunfs.fuse_client.creating import flags_of_creation
 from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.directories import Directories
-from qunfs.fuse_client.errors import StatusError, handler
+from qunfs.fuse_client.errors import handler
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.nfs.service import MetadataService
@@ -21,6 +21,7 @@ from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import ABSENT
 

@@ -11,11 +11,11 @@ from qunfs.fuse_client.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
-from qunfs.fuse_client.errors import check
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import check
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import ABSENT
 

@@ -6,8 +6,7 @@ The handlers pass the work on:
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
-* ``file_io``, ``replicated_io``: contents
-* ``gathering``: updates that reach the replicas later
+* ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
@@ -16,8 +15,7 @@ request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
 
 import errno
 import os
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Coroutine, Sequence
 from itertools import count
 from typing import Any, Final
 
@@ -25,29 +23,30 @@ import pyfuse3
 import trio
 
 from qunfs.fuse_client import xattr_flags
-from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.directories import Directories, OpenDirectory
-from qunfs.fuse_client.errors import StatusError, handler, prompt_handler
+from qunfs.fuse_client.errors import handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
-from qunfs.fuse_client.reopening import Reopenings, part_of_open
+from qunfs.fuse_client.reopening import part_of_open
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
+from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.file_io import FileIO
-from qunfs.vfs.files import Files, Handle
+from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import ABSENT, NameCache
-from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
@@ -76,9 +75,10 @@ class QunfsOperations(pyfuse3.Operations):
         """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
         super().__init__()
         self._service = service
-        self._contents = contents
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
+        self._writers: dict[OpenFile, set[int]] = {}
+        """The numbers of the handles for writing of which no descriptor has been closed yet."""
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
         self.started: Final = trio.Event()
@@ -87,22 +87,18 @@ class QunfsOperations(pyfuse3.Operations):
         self._credentials = credentials = CredentialCache()
         self._capabilities = Capabilities(service)
         self._cache = AttributeCache(attr_timeout)
-        names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
-        self._files = files = Files(contents, self._cache, names, gathering=self._gathering)
+        kernel = KernelCaches(void_in_kernel, None if replication is None else replication.nursery)
+        self._reopenings = kernel.reopenings
+        self._names = names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
+        self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
         self._directories = directories = Directories(service, files, names)
         self._last_lookup = LastLookup(self._cache.now)
         caches = CacheUpdates(files, directories)
 
-        self._replication = replication
-        self._reopenings: Reopenings | None = None
-        if replication is None:
-            self._io = FileIO(service, contents, files, void_in_kernel, revalidate=revalidate)
-        else:
-            self._reopenings = reopenings = Reopenings(files.kernel_sizes, void_in_kernel, replication.nursery)
-            self._io = ReplicatedIO(service, contents, files, reopenings.void, replication, revalidate=revalidate)
+        self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self._attribute_writer = AttributeWriter(
-            service, files, credentials, attributes, caches, self._io, self._handles
+            service, files, credentials, attributes, caches, self._layer, self._handles
         )
         self._name_lookup = NameLookup(
             service,
@@ -125,7 +121,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     async def close(self) -> None:
         """Report the writes to files that are still open."""
-        await self._io.close()
+        await self._layer.close()
 
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
         for inode, _ in inode_list:
@@ -133,9 +129,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     @prompt_handler
     def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
-        room = self._contents.statvfs()
-        if self._replication is not None:
-            room = self._replication.statvfs(room)
+        room = self._layer.statvfs()
         data = pyfuse3.StatvfsData()
         for name in ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail", "f_files", "f_ffree", "f_favail"):
             setattr(data, name, getattr(room, name))
@@ -180,7 +174,7 @@ class QunfsOperations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         file = self._files.find(inode) if self._gathering.joins_changes else None
-        if file is not None and file.writers and not fields.update_size:
+        if file in self._writers and not fields.update_size:
             with self._gathering.deferring(inode):
                 return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
         return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
@@ -191,7 +185,7 @@ class QunfsOperations(pyfuse3.Operations):
         try:
             return await self._lookup(parent_inode, name, ctx)
         except pyfuse3.FUSEError as error:
-            if error.errno == errno.ENOENT and self._reopenings is not None:
+            if error.errno == errno.ENOENT:
                 self._reopenings.not_found((parent_inode, name), ctx.pid)
             kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
             if kept is None:
@@ -204,7 +198,7 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         if name == b".":
             return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
-        must_ask = self._reopenings is not None and self._reopenings.looks_up((parent_inode, name), ctx.pid)
+        must_ask = self._reopenings.looks_up((parent_inode, name), ctx.pid)
         known = None if must_ask else self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
         if known is not None:
             return known
@@ -247,8 +241,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        if self._replication is not None:
-            await self._follow_while_named(parent_inode, name, ctx)
+        if file := self._layer.outdated(self._names.object_at(parent_inode, name) or ABSENT):
+            await self._layer.before_unlink(file, self._credentials.of(ctx))
         await self._namespace.unlink(parent_inode, name, ctx)
 
     @handler
@@ -265,16 +259,9 @@ class QunfsOperations(pyfuse3.Operations):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        if self._replication is not None:
-            await self._follow_while_named(parent_inode_new, name_new, ctx)
+        if file := self._layer.outdated(self._names.object_at(parent_inode_new, name_new) or ABSENT):
+            await self._layer.before_unlink(file, self._credentials.of(ctx))
         await self._namespace.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx)
-
-    async def _follow_while_named(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        """An open file is about to lose a name.  Once it has none, nobody can ask what others have written to it."""
-        file = self._files.find(self._files.names.object_at(parent_inode, name) or ABSENT)
-        if file is not None and isinstance(self._io, ReplicatedIO) and self._io.may_be_outdated(file):
-            with self._files.using(file.object), suppress(StatusError):
-                await self._io.know(file, self._credentials.of(ctx))
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
@@ -283,11 +270,16 @@ class QunfsOperations(pyfuse3.Operations):
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
-        handle.writes = flags & os.O_ACCMODE != os.O_RDONLY
         handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
-            handle.file.writers.add(number)
+            self._writers.setdefault(handle.file, set()).add(number)
         return number
+
+    def _stop_writing(self, handle: Handle, number: int) -> None:
+        if writers := self._writers.get(handle.file):
+            writers.discard(number)
+            if not writers:
+                del self._writers[handle.file]
 
     def _is_running(self, inode: int) -> bool:
         return any(handle.executes and handle.file.object == inode for handle in self._handles.values())
@@ -299,7 +291,7 @@ class QunfsOperations(pyfuse3.Operations):
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
-        handle = self._io.opened_new(made, caller_of(ctx, credentials), flags)
+        handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags)), self._attributes.entry(made, asked)
 
     @part_of_open
@@ -308,68 +300,44 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         if flags & (os.O_ACCMODE | os.O_TRUNC) == os.O_RDONLY | os.O_TRUNC and self._is_running(inode):
             raise pyfuse3.FUSEError(errno.ETXTBSY)  # the kernel would refuse it only after the file has been emptied
-        if self._reopenings is not None:
-            self._reopenings.arrived(inode, ctx.pid)
-        handle = await self._io.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
-        if self._reopenings is not None:
-            try:
-                await self._reopenings.require_size(handle.file, ctx.pid)
-            except BaseException:
-                FileIO.abandon(self._io, handle)  # the kernel has dropped no pages for it, so none become trusted
-                raise
+        self._reopenings.arrived(inode, ctx.pid)
+        handle = await self._layer.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
+        try:
+            await self._reopenings.require_size(handle.file, ctx.pid)
+        except BaseException:
+            self._layer.abandon(handle)
+            raise
         handle.credentials = caller_of(ctx, credentials)
         return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags), keep_cache=handle.keeps_pages)
 
-    @handler
-    async def read(self, fh: int, off: int, size: int) -> bytes:
-        handle = self._handles[fh]
-        if self._replication is None:
-            return self._io.read(handle, off, size)
-        with interruptible(handle.thread):
-            return await self._io.fetch_and_read(handle, off, size)
+    # The next three hand on the file layer's coroutine, which saves each request one of their own.
 
     @handler
-    async def write(self, fh: int, off: int, buf: bytes) -> int:
-        handle = self._handles[fh]
-        if not isinstance(self._io, ReplicatedIO):
-            return self._io.write(handle, off, buf)
-        with interruptible(handle.thread):
-            if handle.appends:
-                await self._io.find_end(handle)
-            await self._io.make_room(handle.file)
-            async with handle.file.lock:
-                return self._io.write(handle, off, buf)
+    def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
+        return self._layer.read(self._handles[fh], off, size)
 
     @handler
-    async def flush(self, fh: int) -> None:
+    def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
+        return self._layer.write(self._handles[fh], off, buf)
+
+    @handler
+    def flush(self, fh: int) -> Coroutine[Any, Any, None]:
         handle = self._handles[fh]
-        if not handle.writes and handle.file.draft is not None:
-            return  # a reader neither waits for the commit of another's writes nor gets its error
-        handle.file.writers.discard(fh)  # here, since the release may come after the program's next call
-        obj = handle.file.object
-        has_gathered = self._gathering.holds_up_close(obj)
-        if has_gathered or handle.file.dirty:
-            with interruptible(handle.thread):
-                with self._gathering.deferring(obj) if has_gathered else nullcontext():
-                    await self._io.flush(handle.file)
-                if self._gathering.holds_up_close(obj):  # also if a chmod has taken the size along meanwhile
-                    await self._gathering.flush()
-        if isinstance(self._io, ReplicatedIO):
-            self._io.tell_loss(handle.file)
+        self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
+        return self._layer.flush(handle)
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
         handle = self._handles[fh]
         with interruptible(handle.thread):
-            await self._io.fsync(handle)
-            await self._gathering.sync()
+            await self._layer.fsync(handle)
 
     @handler
     async def release(self, fh: int) -> None:
         handle = self._handles.pop(fh)
-        handle.file.writers.discard(fh)
+        self._stop_writing(handle, fh)
         with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
-            await self._io.release(handle)
+            await self._layer.release(handle)
 
     # --- directories --------------------------------------------------------------------------------------------------
 

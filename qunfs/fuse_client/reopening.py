@@ -18,7 +18,7 @@ import trio
 
 from qunfs.base.recent import remember
 from qunfs.fuse_client.kernel_sizes import KernelSizes
-from qunfs.vfs.files import OpenFile
+from qunfs.vfs.open_file import OpenFile
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -63,6 +63,22 @@ class _Turn:
     owes_void: bool = False
     has_come: bool = False
     over: trio.Event = field(default_factory=trio.Event)
+
+
+class NoReopenings:
+    """For a mount with local contents, whose open files nobody else makes longer."""
+
+    def __init__(self, void: Callable[[int], None]) -> None:
+        self.void: Final = void
+
+    def looks_up(self, _place: tuple[int, bytes], _thread: int) -> bool:
+        return False
+
+    def not_found(self, place: tuple[int, bytes], thread: int) -> None: ...
+
+    def arrived(self, obj: int, thread: int) -> None: ...
+
+    async def require_size(self, file: OpenFile, thread: int) -> None: ...
 
 
 class Reopenings:

@@ -17,8 +17,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.file_io import FileIO
-from qunfs.vfs.files import Files, Handle, OpenFile
+from qunfs.vfs.files import Files
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.open_file import Handle, OpenFile
 
 _SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ABOUT_NS: Final = 10_000_000_000
@@ -35,7 +36,7 @@ class AttributeWriter:
         credentials: CredentialCache,
         attributes: AttributeReader,
         caches: CacheUpdates,
-        io: FileIO,
+        io: FileLayer,
         handles: Mapping[int, Handle],
     ) -> None:
         self._service = service
@@ -43,7 +44,7 @@ class AttributeWriter:
         self._credentials = credentials
         self._attributes = attributes
         self._caches = caches
-        self._io = io
+        self._layer = io
         self._handles = handles
         self._cache = files.cache
 
@@ -91,8 +92,8 @@ class AttributeWriter:
     ) -> pyfuse3.EntryAttributes:
         with self._files.using(inode) as file:
             if not opened:  # an open descriptor keeps working even if another mount removed the file
-                await self._io.know(file, credentials)
-            await self._io.resize(file, new, credentials, granted=opened)
+                await self._layer.know(file, credentials)
+            await self._layer.truncate(file, new, credentials, granted=opened)
             if file.removed:
                 set_removed(file, new._replace(size=None), credentials, self._files.now_ns())
             return self._attributes.entry(file.known, self._cache.now())
@@ -109,7 +110,7 @@ class AttributeWriter:
         if file is not None and file.removed:
             set_removed(file, new, credentials, self._files.now_ns())
             return self._attributes.entry(file.known, asked)
-        if file is not None and file.dirty and await self._io.set_with_changes(file, new, credentials):
+        if file is not None and file.dirty and await self._layer.set_with_changes(file, new, credentials):
             return self._attributes.entry(file.known, asked)
         result = await self._service.setattr(credentials, inode, new)
         if file is not None and self._attributes.is_removed(file, result.status):

@@ -1,4 +1,4 @@
-"""Contents for a protocol without open and close, from the same code as a mount's.
+"""Contents for a protocol without open and close, from the same file layer as a mount's.
 
 A file is open for the length of a call.  After an UNSTABLE write it stays open until COMMIT, or for a moment.  If such
 writes may have been lost, the verifier changes, and clients send them again.  The replicas hear of writes only when
@@ -13,8 +13,6 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client.attributes import AttributeCache
-from qunfs.fuse_client.errors import GONE, StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
@@ -22,12 +20,13 @@ from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.file_io import FileIO
-from qunfs.vfs.files import Files, Handle, OpenFile
+from qunfs.vfs.errors import GONE, StatusError, check
+from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
-from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
 
 REPORT_AFTER_S: Final = 2.0
@@ -51,19 +50,15 @@ class FileData:
     ) -> None:
         self._service = service
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
-        self._files = Files(contents, self._cache, NameCache(lifetime_s=0.0, now=self._cache.now), gathering=gathering)
-        self._contents, self._replication = contents, replication
-        parts = (service, contents, self._files, self._files.longer.discard)
-        self._io = FileIO(*parts) if replication is None else ReplicatedIO(*parts, replication)
-        self._io.on_lost_writes = self._change_verifier
+        self._files = Files(contents, self._cache, gathering=gathering)
+        self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._change_verifier)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
         self.verifier = os.urandom(VERIFIER_BYTES)
 
     def statvfs(self) -> os.statvfs_result:
         """The room for contents."""
-        local = self._contents.statvfs()
-        return local if self._replication is None else self._replication.statvfs(local)
+        return self._layer.statvfs()
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
         """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""
@@ -81,7 +76,7 @@ class FileData:
         """Bytes from an offset; fewer only at the end."""
         async with self._opened(who, obj, os.O_RDONLY, _require_readable) as handle:
             count = min(count, handle.file.size - offset)
-            data = await self._io.fetch_and_read(handle, offset, count) if count > 0 else b""
+            data = await self._layer.read(handle, offset, count) if count > 0 else b""
             return data, self._now(handle.file)
 
     async def write(self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool) -> tuple[bool, wcc_data]:
@@ -90,14 +85,17 @@ class FileData:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
         async with self._opened(who, obj, os.O_RDWR, _require_writable) as handle:
             file = handle.file
-            await self._io.make_room(file)
-            stable = stable or (file not in self._unstable and len(self._unstable) >= UNSTABLE_FILES_MAX)
-            async with file.lock:  # no kernel keeps it apart from a truncation
+            before = file.known
+
+            def begin() -> None:
+                nonlocal before, stable
                 before = self._now(file)
+                stable = stable or (file not in self._unstable and len(self._unstable) >= UNSTABLE_FILES_MAX)
                 if data:
                     self._keep_open(file)
-                    self._io.write(handle, offset, data)
-                written, verifier = self._now(file), self.verifier
+
+            await self._layer.write(handle, offset, data, begin)
+            written, verifier = self._now(file), self.verifier
             if stable:
                 await self._make_stable(file)
                 if verifier != self.verifier:  # a disk tells only one of those who sync that it has lost something
@@ -129,12 +127,12 @@ class FileData:
             return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
 
     async def _resize(self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None) -> None:
-        await self._io.know(file, who)
+        await self._layer.know(file, who)
         _require_writable(who, file.known)
         if (new.size or 0) > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
         before = file.size, file.changes
-        await self._io.resize(file, new, who, guard=guard)
+        await self._layer.truncate(file, new, who, guard=guard)
         _require_present(file)
         if before != (file.size, file.changes):
             await self._make_stable(file)
@@ -160,19 +158,19 @@ class FileData:
 
     @contextlib.asynccontextmanager
     async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
-        handle = await self._io.open(obj, flags, who, permit=partial(permit, who))
+        handle = await self._layer.open(obj, flags, who, permit=partial(permit, who))
         try:
             _require_present(handle.file)
             yield handle
         finally:
-            self._io.abandon(handle)
+            self._layer.abandon(handle)
 
     def _now(self, file: OpenFile) -> fattr3:
         return self._files.seen_here(file.known)
 
     async def _make_stable(self, file: OpenFile) -> None:
         try:
-            await self._io.sync(file)
+            await self._layer.sync(file)
         except EXPECTED as error:
             if not (isinstance(error, StatusError) and error.status in GONE):
                 self._give_up(file)

@@ -16,9 +16,9 @@ from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import write_new
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.errors import StatusError
 
 KEY_NAME: Final = "nfs.key"
 HANDLE_BYTES: Final = 36

@@ -4,7 +4,6 @@ import logging
 import os
 from typing import Final
 
-from qunfs.fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.access import Access
@@ -15,6 +14,7 @@ from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import linked, opaque, uint, uints
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import StatusError, check
 
 log = logging.getLogger("qunfs.nfs")
 

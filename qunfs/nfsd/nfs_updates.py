@@ -4,7 +4,6 @@ from enum import IntEnum
 from typing import Final
 
 from qunfs.driver.wall_clock import WALL
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.nfsd.access import Access, Grant
@@ -16,6 +15,7 @@ from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
 from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
+from qunfs.vfs.errors import StatusError
 
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)

@@ -4,9 +4,6 @@ import errno
 import logging
 from typing import Final
 
-import pyfuse3
-
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import (
     NoRoom,
@@ -16,10 +13,11 @@ from qunfs.protocol.model.errors import (
     QunfsError,
     WrongClock,
 )
+from qunfs.vfs.errors import StatusError
 
 log = logging.getLogger("qunfs.nfs")
 
-EXPECTED: Final = (StatusError, pyfuse3.FUSEError, OSError, QunfsError)
+EXPECTED: Final = (StatusError, OSError, QunfsError)
 
 _OF_ERRNO: Final = {
     errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC,
@@ -37,8 +35,6 @@ def status_of(error: Exception) -> nfsstat3:
     """The status for one of the expected errors.  What only the operator can mend is logged."""
     if isinstance(error, StatusError):
         return error.status
-    if isinstance(error, pyfuse3.FUSEError):  # from the contents, which have logged it
-        return _OF_ERRNO.get(error.errno, nfsstat3.NFS3ERR_IO)
     log.warning("a call fails: %s", error)
     if isinstance(error, OSError):
         return _OF_ERRNO.get(error.errno or errno.EIO, nfsstat3.NFS3ERR_IO)

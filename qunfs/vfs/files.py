@@ -1,35 +1,25 @@
-"""Open files, and attributes as this mount sees them: the service's, with what changed locally laid over.
+"""The table of open files, and attributes as they are seen here: the service's, with local changes laid over."""
 
-An :class:`OpenFile` exists while a handle or a request uses the object; it holds the only descriptor of its contents.
-A file that is removed while open lives on in its OpenFile, without an object.
-"""
-
-import errno
 import logging
-import os
+import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import KW_ONLY, dataclass, field
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
-import pyfuse3
-
 from qunfs.base.recent import remember
-from qunfs.blocks.draft import Draft
 from qunfs.driver.wall_clock import WALL
-from qunfs.fuse_client.attributes import AttributeCache, relatime_due
-from qunfs.fuse_client.credentials import SUPERUSER
-from qunfs.fuse_client.errors import GONE, StatusError
-from qunfs.fuse_client.kernel_sizes import KernelSizes
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser, mode_without_set_id
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.cheap_lock import CheapLock
+from qunfs.vfs.attribute_cache import AttributeCache, relatime_due
 from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.kernel import Kernel
 from qunfs.vfs.name_cache import NameCache
+from qunfs.vfs.open_file import OpenFile
 
 T = TypeVar("T")  # a name of the release
 
@@ -42,163 +32,39 @@ REMOVED_MAX: Final = 1024
 """Removed directories whose attributes are remembered until the kernel forgets them, which it mostly does at once."""
 
 
-@dataclass(eq=False, slots=True)
-class OpenFile:
-    """A regular file in use at this mount."""
-
-    object: int
-    attributes: fattr3 | None = None
-    """The newest attributes that the service gave; never None once a handle exists."""
-    users: int = 0
-    """Handles and requests."""
-    handles: int = 0
-    fd: int | None = None
-    loaded: bool = False
-    """Whether the contents folder was looked at: from then on no descriptor means no contents."""
-    removed: bool = False
-    dirty: bool = False
-    """Whether the contents have changes that the attribute object was not told about."""
-    reads_only: bool = False
-    """Whether the descriptor is good for reading only: the disk was when it was opened."""
-    marked: bool = False
-    """Whether the contents carry the mark."""
-    cut: bool = False
-    """Whether the contents carry the note of a cut."""
-    _: KW_ONLY  # releases differ in the order of the rest
-    mending: bool = False
-    """Whether changes are being told that an earlier mount had not reported."""
-    mended_from: int | None = None
-    """The size that the kernel may have known when they were found."""
-    telling: bool = False
-    """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
-    changes: int = 0
-    """Counts local changes, so that a SETATTR can tell whether it covered them all."""
-    mtime: int = 0
-    """When the contents last changed, if dirty."""
-    writer: Credentials = SUPERUSER
-    """Who last changed the contents, if dirty."""
-    time_stands_until: float = 0.0
-    """Until when pages of a mapping leave the time as it is, because it was set after them."""
-    lock: CheapLock = field(default_factory=CheapLock)
-    """Held while sizes travel: two SETATTRs under way could take effect in the wrong order."""
-    writers: set[int] = field(default_factory=set)
-    """The numbers of the handles for writing of which no descriptor has been closed yet."""
-    doubted: bool = False
-    """Whether the attributes, or the removal, may come from a gathered update that the replicas have refused."""
-    draft: Draft | None = None
-    """In place of ``fd`` for replicated contents."""
-    root_ctime: int | None = None
-    """The ctime at which the file had the draft's base."""
-    rebases: int = 0
-    """Counts the changes of replicated contents that the kernel has had no part in."""
-    has_lost_writes: bool = False
-    """Whether writes to local contents were dropped for replicated ones, and no writer has heard of it."""
-    opener: Credentials = SUPERUSER
-    """Who last opened replicated contents: the client may ask in that name."""
-
-    @property
-    def known(self) -> fattr3:
-        """The attributes of a file whose attributes were fetched."""
-        if self.attributes is None:
-            raise pyfuse3.FUSEError(errno.ESTALE)
-        return self.attributes
-
-    @property
-    def size(self) -> int:
-        """The size as this mount sees it: that of the contents while they are ahead of the attribute object."""
-        if self.fd is not None and (self.dirty or self.removed):
-            return os.fstat(self.fd).st_size
-        return self.known.size if self.draft is None else max(self.known.size, self.draft.end)
-
-    def told_by_size(self, offset: int) -> bool:
-        """Whether the size of the contents is going to differ from the attribute object's when a write there changed
-        anything: if nothing below the size that the object has is touched, and no other is on its way to it, nor
-        did one leave an end that is to go.
-        """
-        return not self.telling and not self.cut and offset >= self.known.size
-
-    def note_change(self, writer: Credentials, mtime: int) -> None:
-        """The contents changed: a change is later than any before, whatever the clocks of others say."""
-        before = max(0 if self.attributes is None else self.attributes.ctime, self.mtime if self.dirty else 0)
-        self.changes += 1
-        self.dirty = True
-        self.writer = writer
-        self.mtime = mtime if mtime > before else WALL.after(before)
-
-    def catch_up(self) -> None:
-        """Cut off what a truncation has cut whose answer nobody waited for."""
-        if self.cut and self.fd is not None and not self.dirty and os.fstat(self.fd).st_size > self.known.size:
-            with suppress(OSError):  # as long as the disk is read-only
-                os.ftruncate(self.fd, self.known.size)
-
-    def drop_descriptor(self) -> None:
-        """Close the contents."""
-        fd, self.fd = self.fd, None
-        if fd is not None:
-            os.close(fd)  # for good, even if it fails
-
-    def lose_contents(self) -> None:
-        """The contents are another store's now: what was written here counts no more."""
-        self.drop_descriptor()
-        self.loaded, self.dirty, self.marked, self.cut = True, False, False, False
-
-
-@dataclass(eq=False, slots=True)
-class Handle:
-    """One open(2) of a file, on behalf of whoever opened it."""
-
-    file: OpenFile
-    credentials: Credentials
-    keeps_atime: bool = False
-    """Opened with O_NOATIME."""
-    thread: int = 0
-    """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
-    appends: bool = False
-    """Opened with O_APPEND."""
-    can_map: bool = False
-    """Opened for reading and writing, as a mapping that writes needs it."""
-    writes: bool = True
-    """Opened for writing."""
-    executes: bool = False
-    """Opened by the kernel, to be run as a program."""
-    keeps_pages: bool = True
-    """Whether what the kernel has cached of the contents is still good."""
-    rebases: int = 0
-    """Those of the file when it was opened."""
-
-
 class Files:
-    """The files in use at a mount."""
+    """The files in use at a mount or an NFS server."""
 
     def __init__(
         self,
         contents: ContentStore,
         cache: AttributeCache,
-        names: NameCache,
+        names: NameCache | None = None,
         now_ns: Callable[[], int] = WALL.now,
         gathering: Gathering | None = None,
+        kernel: Kernel | None = None,
     ) -> None:
         self.gathering: Final = gathering or Gathering()
+        self.kernel = kernel or Kernel()
         self._refused = 0
         self.cache: Final = cache
-        self.names: Final = names
+        self._names = names
         self.now_ns: Final = now_ns
         self._contents = contents
         self.stores: Final = {b"", contents.identity}
         """Those whose contents this mount can use."""
         self._open: dict[int, OpenFile] = {}
-        self.longer: Final[set[int]] = set()
-        """Files that have grown without the kernel, until it is told of their attributes."""
-        self.kernel_sizes: Final = KernelSizes()
         self._atimes: OrderedDict[int, int] = OrderedDict()
-        self.on_gone: Final[list[Callable[[int], object]]] = [
-            self.forget_atime,
-            self.kernel_sizes.forget,
-            self.longer.discard,
-        ]
+        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime]
         """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""
+
+    @property
+    def names(self) -> NameCache:
+        """Of a front end that caches names."""
+        assert self._names is not None
+        return self._names
 
     def find(self, obj: int) -> OpenFile | None:
         """The open file of an object, if it is in use and its attributes are known."""
@@ -222,7 +88,7 @@ class Files:
         file.users -= 1
         if file.users == 0:
             self._open.pop(file.object, None)
-            file.drop_descriptor()
+            file.local.close()
             if file.removed:
                 self._forget(file.object)
 
@@ -241,6 +107,18 @@ class Files:
         """Whether the contents of a file are in a store of this mount's, or in none yet."""
         return attributes.store in self.stores
 
+    def require_here(self, file: OpenFile, *, to_change: bool = False) -> None:
+        """Refuse to use contents of another store; empty ones can be read everywhere."""
+        known = file.known
+        if known.store in self.stores or (known.size == 0 and not to_change):
+            return
+        log.warning(  # the same for all files there, so that a look at a whole tree gives one line
+            "contents of a file are in store %s and this mount's is %s: use it there, or truncate it to zero here",
+            uuid.UUID(bytes=known.store),
+            uuid.UUID(bytes=self._contents.identity),
+        )
+        raise StatusError(nfsstat3.NFS3ERR_REMOTE)
+
     def learn(self, attributes: fattr3 | None, asked: float) -> None:
         """Take note of attributes that the service gave (``asked``: when, by the cache's clock)."""
         if attributes is None:
@@ -255,10 +133,10 @@ class Files:
                 return
             if file.attributes is None or attributes.ctime >= file.attributes.ctime:
                 file.attributes = attributes
-                if file.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
+                if file.local.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
                     file.catch_up()
-        if attributes.type is ftype3.NF3DIR:
-            self.names.saw(attributes, asked)
+        if attributes.type is ftype3.NF3DIR and self._names is not None:
+            self._names.saw(attributes, asked)
         self.cache.learn(attributes, asked)
 
     def cached(self, obj: int) -> tuple[fattr3, float] | None:
@@ -271,19 +149,22 @@ class Files:
         """A refused update takes ctimes back, so what it has left here would pass for newer than the truth."""
         self._refused = self.gathering.refused
         for obj in self.gathering.spared:
-            self.cache.forget(obj)
-            self.names.drop(obj)
+            self._uncache(obj)
             self.forget_directory(obj)
             if obj in self._open:
                 self._open[obj].doubted = True
+
+    def _uncache(self, obj: int) -> None:
+        self.cache.forget(obj)
+        if self._names is not None:
+            self._names.drop(obj)
 
     def check(self, status: nfsstat3, obj: int) -> None:
         """Raise StatusError unless a procedure on an object succeeded; nothing is kept of one that is no more."""
         if status is nfsstat3.NFS3_OK:
             return
         if status in GONE:
-            self.cache.forget(obj)
-            self.names.drop(obj)
+            self._uncache(obj)
         raise StatusError(status)
 
     def check_itself(self, status: nfsstat3, obj: int) -> None:
@@ -293,7 +174,7 @@ class Files:
         to need its contents, except through a handle, or for another request that the removal has overtaken.
         """
         file = self._open.get(obj)
-        in_use = file is not None and (file.handles or file.users > 1 or file.fd is not None)
+        in_use = file is not None and (file.handles or file.users > 1 or file.local.fd is not None)
         if status is nfsstat3.NFS3ERR_STALE and is_file(obj) and not in_use:
             self._dispose(obj, self._contents.discard)
         self.check(status, obj)
@@ -340,22 +221,23 @@ class Files:
             self._dispose(obj, self._contents.discard)
             return
         if not file.removed:
-            if not file.loaded:
-                file.fd = self._contents.open(obj)
+            if not file.local.loaded:
+                file.local.fd = self._contents.open(obj)
             size = attributes.size if file.attributes is None else file.size
-            if file.draft is not None and file.root_ctime is not None:  # a newer size may be known, but not its root
-                size = file.draft.size
+            if file.replicated is not None and file.replicated.root_ctime is not None:
+                size = file.replicated.draft.size  # a newer size may be known, but not its root
             if file.attributes is None or attributes.ctime >= file.attributes.ctime:
                 file.attributes = attributes
             if not self.is_here(file.attributes):  # another store took them over: nobody sees the old ones again
                 file.lose_contents()
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
-            file.loaded = file.removed = True
+            file.local.loaded = file.removed = True
         file.doubted = False
         self.detach(obj)
 
     def _forget(self, obj: int) -> None:
+        self.kernel.forget(obj)
         for forget in self.on_gone:
             forget(obj)
 

@@ -1,7 +1,6 @@
-"""What the handlers need to know of gathered updates: which may wait, and when they must be at the replicas."""
+"""Write-back of metadata: which updates may wait in the client's queue, and when they must be at the replicas."""
 
 import contextlib
-import errno
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
@@ -9,7 +8,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-import pyfuse3
 import trio
 
 from qunfs.delegation.holder import Mode
@@ -21,6 +19,7 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.lease import belongs_to
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
 
 T = TypeVar("T")
@@ -84,7 +83,7 @@ class Gathering:
         await self.flush()
         if self.refused != self._reported:
             self._reported = self.refused
-            raise pyfuse3.FUSEError(errno.EIO)
+            raise StatusError(nfsstat3.NFS3ERR_IO)
 
     async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
         """Make an update of an object that does no harm if repeated, and return an answer that the replicas share."""

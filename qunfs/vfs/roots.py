@@ -3,7 +3,6 @@
 import contextlib
 import errno
 from collections import OrderedDict
-from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -12,7 +11,6 @@ from qunfs.base.recent import remember
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Vault
 from qunfs.driver.wall_clock import WALL
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
@@ -20,7 +18,9 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.files import Files, Handle, OpenFile
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import OpenFile, ReplicatedState
 
 ATTEMPTS: Final = 1024
 """Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
@@ -35,28 +35,40 @@ _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 def is_replicated(file: OpenFile) -> bool:
     """Whether a file's contents are in blocks, or are going to be."""
     store = file.known.store
-    return store == REPLICATED or (not store and file.draft is not None)
+    return store == REPLICATED or (not store and file.replicated is not None)
+
+
+def root_ctime(file: OpenFile) -> int | None:
+    """The ctime at which a file had the root that is known here; None if none is."""
+    return None if file.replicated is None else file.replicated.root_ctime
+
+
+def may_be_outdated(file: OpenFile, files: Files) -> bool:
+    """Whether a file has a root that is older than its attributes, or these have expired."""
+    if not (is_replicated(file) and files.is_here(file.known)):
+        return False
+    return root_ctime(file) != file.known.ctime or files.cached(file.object) is None
 
 
 class Roots:
     """Methods raise StatusError and OSError."""
 
-    def __init__(
-        self, service: MetadataService, contents: ContentStore, files: Files, vault: Vault, void: Callable[[int], None]
-    ) -> None:
-        self._service, self._contents, self._files, self._vault, self._void = service, contents, files, vault, void
-        self._paged: OrderedDict[int, Version] = OrderedDict()
-        """The version of which the kernel has pages, where it is certain that it has no others."""
+    def __init__(self, service: MetadataService, contents: ContentStore, files: Files, vault: Vault) -> None:
+        self._service, self._contents, self._files, self._vault = service, contents, files, vault
+        self._kernel = files.kernel
         self._commits: OrderedDict[int, int] = OrderedDict()
-        files.on_gone.extend([lambda obj: self._paged.pop(obj, None), lambda obj: self._commits.pop(obj, None)])
+        files.on_gone.append(lambda obj: self._commits.pop(obj, None))
+
+    def state_of(self, file: OpenFile) -> ReplicatedState:
+        """Of a replicated file.  Local contents that are still open have been truncated away."""
+        if file.replicated is None:
+            was_dirty = file.dirty
+            file.lose_contents()
+            file.replicated = ReplicatedState(Draft(self._vault), has_lost_writes=was_dirty)
+        return file.replicated
 
     def draft_of(self, file: OpenFile) -> Draft:
-        """Of a replicated file.  Local contents that are still open have been truncated away."""
-        if file.draft is None:
-            file.has_lost_writes = file.dirty
-            file.lose_contents()
-            file.draft = Draft(self._vault)
-        return file.draft
+        return self.state_of(file).draft
 
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
         """Learn the present attributes, and lay the draft over the present root; whether that could be had."""
@@ -68,10 +80,10 @@ class Roots:
         before = self._files.cache.newest(obj)
         self._files.learn(attributes, asked)
         if before is not None and before[0].ctime < attributes.ctime:
-            self._void(obj)
+            self._kernel.invalidate(obj)
         if status is not nfsstat3.NFS3_OK:
             return False
-        if file.draft is not None or self._belongs_in_blocks(file, attributes):
+        if file.replicated is not None or self._belongs_in_blocks(file, attributes):
             self._rebase(file, Version(root, attributes.size), attributes.ctime)
         return True
 
@@ -94,21 +106,21 @@ class Roots:
         """A file without a store may have writes in the folder that a killed mount has not reported."""
         if attributes.store:
             return attributes.store == REPLICATED
-        return file.fd is None and not self._contents.has(file.object)
+        return file.local.fd is None and not self._contents.has(file.object)
 
     def _rebase(self, file: OpenFile, version: Version, ctime: int) -> None:
-        draft = self.draft_of(file)
-        if file.root_ctime is not None and (file.removed or ctime < file.root_ctime):
+        state = self.state_of(file)
+        draft = state.draft
+        if state.root_ctime is not None and (file.removed or ctime < state.root_ctime):
             return
         if version != draft.base:
             draft.base = version
-            file.rebases += 1
+            state.rebases += 1
             if file.dirty and version != draft.stored:  # caches and make(1) go by the time, so a merge needs its own
                 file.mtime = max(self._files.now_ns(), WALL.after(max(ctime, file.mtime)))
-                self._void(file.object)
-        if self._paged.get(file.object) != version:
-            self.distrust_pages(file)
-        file.root_ctime = ctime
+                self._kernel.invalidate(file.object)
+        self._kernel.followed(file.object, version)
+        state.root_ctime = ctime
 
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
         """SETATTR with all that was written, and with ``new.size`` unless ``new.wrote``.  The lock is held."""
@@ -147,14 +159,14 @@ class Roots:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
-        was_local = file.draft is None
-        self.draft_of(file).begin_at(version)
-        file.root_ctime = attributes.ctime
+        was_local = file.replicated is None
+        state = self.state_of(file)
+        state.draft.begin_at(version)
+        state.root_ctime = attributes.ctime
         self._files.learn(attributes, asked)
-        if file.object in self._paged:
-            self._paged[file.object] = version
+        self._kernel.committed(file.object, version)
         if was_local:
-            file.has_lost_writes = False  # this mount has truncated them away itself
+            state.has_lost_writes = False  # this mount has truncated them away itself
             with contextlib.suppress(OSError):  # qunfs fsck finds what stays
                 self._contents.discard(file.object)
 
@@ -163,18 +175,3 @@ class Roots:
         remember(self._commits, obj, count)
         if count % YIELD_EVERY == 0:
             await trio.sleep(min(_YIELD_COMMITS * taken_s, _YIELD_MAX_S))
-
-    # --- the kernel's pages: size and mtime, by which it goes, can stay the same when the contents change ------------
-
-    def has_good_pages(self, file: OpenFile) -> bool:
-        """Whether the kernel may keep what it has of a file that is being opened."""
-        return file.draft is None or self._paged.get(file.object) == file.draft.base
-
-    def trust_pages(self, handle: Handle) -> None:
-        """A handle ends.  Its open has dropped any bad pages, which is certain only now."""
-        file = handle.file
-        if file.draft is not None and handle.rebases == file.rebases:
-            remember(self._paged, file.object, file.draft.base)
-
-    def distrust_pages(self, file: OpenFile) -> None:
-        self._paged.pop(file.object, None)

@@ -10,16 +10,15 @@ import trio
 
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Vault
-from qunfs.fuse_client.attributes import AttributeCache
+from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.file_io import FileIO
 from qunfs.vfs.files import Files
-from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.replicated_io import ReplicatedIO
+from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.replication import Replication
 from tests.fuse.namespace import new_core
 
@@ -48,13 +47,13 @@ class Blocks:
 
 
 class Mount:
-    def __init__(self, core, store, replication):
+    def __init__(self, core, store, replication, has_kernel=True):
         self.core, self.store = core, store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
         cache = AttributeCache(1.0)
-        self.files = Files(store, cache, NameCache(lifetime_s=1.0, now=cache.now), lambda: core.state.now)
-        parts = (self.service, store, self.files, lambda obj: None)
-        self.io = ReplicatedIO(*parts, replication) if replication else FileIO(*parts)
+        self.kernel = KernelCaches(lambda obj: None, replication and replication.nursery) if has_kernel else None
+        self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel)
+        self.io = FileLayer(self.service, store, self.files, replication)
 
     async def create(self, name=b"f", mode=0o666):
         new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)
@@ -64,9 +63,7 @@ class Mount:
         return await self.io.open(obj, flags, who)
 
     async def write(self, handle, offset, data):
-        await self.io.make_room(handle.file)
-        async with handle.file.lock:
-            self.io.write(handle, offset, data)
+        await self.io.write(handle, offset, data)
 
     async def put(self, obj, data, offset=0, flags=os.O_WRONLY, who=ALICE):
         handle = await self.open(obj, flags, who)
@@ -76,7 +73,7 @@ class Mount:
     async def get(self, obj, who=ALICE):
         handle = await self.open(obj, os.O_RDONLY, who)
         try:
-            return await self.io.fetch_and_read(handle, 0, handle.file.size + 1)
+            return await self.io.read(handle, 0, handle.file.size + 1)
         finally:
             await self.io.release(handle)
 
@@ -91,10 +88,10 @@ async def mount(tmp_path, nursery, blocks):
     core, numbers = new_core(), iter(range(2, 100))
     with contextlib.ExitStack() as stack:
 
-        def make(replicated=True, store=None, grace_s=86400):
+        def make(replicated=True, store=None, grace_s=86400, has_kernel=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
             replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: grace_s)
-            return Mount(core.other_client(number), store, replication if replicated else None)
+            return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 
         yield make

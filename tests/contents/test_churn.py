@@ -90,14 +90,21 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
     obj = await one.create()
     await one.put(obj, b"bytes")
     await one.get(obj)
-    one.files.kernel_sizes.answered(obj, 5)
-    one.files.longer.add(obj)
-    parts = (one.files, one.files.cache, one.files.kernel_sizes, one.io, getattr(one.io, "_roots", one.io))
+    one.kernel.sizes.answered(obj, 5)
+    one.kernel.grew(obj)
+    parts = (
+        one.files,
+        one.files.cache,
+        one.kernel.sizes,
+        one.kernel,
+        one.io,
+        getattr(one.io._contents, "_roots", one.io),
+    )
 
     def tables():
         return {name for part in parts for name, it in vars(part).items() if isinstance(it, dict | set) and obj in it}
 
-    assert tables() >= {"_known", "_told", "longer"} | ({"_paged", "_commits"} if replicated else set())
+    assert tables() >= {"_known", "_told", "_longer"} | ({"_paged", "_commits"} if replicated else set())
     handle = await one.open(obj) if is_open else None
     one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
     if handle:

@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import replicated_io
+from qunfs.vfs import replicated
+from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE, SUPERUSER
 
 ANEW = os.O_WRONLY | os.O_TRUNC
@@ -26,8 +26,8 @@ async def test_an_idle_descriptor_outlives_the_blocks_of_its_version(mount, bloc
     await two.put(obj, b"new", flags=ANEW)
     if writes:
         await one.write(handle, 0, b"N")
-        await one.io.flush(handle.file)
-    assert await one.io.fetch_and_read(handle, 0, 9) == (b"New" if writes else b"new")
+        await one.io.flush(handle)
+    assert await one.io.read(handle, 0, 9) == (b"New" if writes else b"new")
 
 
 async def test_the_later_commit_does_not_take_the_time_back(mount):
@@ -56,7 +56,7 @@ async def test_local_writes_that_a_takeover_has_lost_are_an_error(mount):
 
 
 async def test_memory_is_bounded_with_many_writers_at_once(mount, monkeypatch):
-    monkeypatch.setattr(replicated_io, "HELD_MAX", 100_000)
+    monkeypatch.setattr(replicated, "HELD_MAX", 100_000)
     one = mount()
     handles = [await one.open(await one.create(b"%d" % number)) for number in range(20)]
     await one.write(handles[0], 0, b"x" * 100_000)
@@ -94,7 +94,7 @@ async def test_a_hostile_root_is_an_error_until_the_file_is_written_anew(mount, 
     made = await one.service.commit(ALICE, obj, sattr3(size=1 << 62), None, bytes([depth]) + name, 1 << 62)
     assert made.status is nfsstat3.NFS3_OK
     with pytest.raises(OSError, match="Errno 5"):
-        await one.io.fetch_and_read(await one.open(obj), 0, 9)
+        await one.io.read(await one.open(obj), 0, 9)
     with pytest.raises(OSError, match="Errno 5"):
         await one.put(obj, b"x")
     await one.put(obj, b"anew", flags=ANEW)
@@ -111,4 +111,4 @@ async def test_a_removed_file_has_the_size_of_the_bytes_that_it_keeps(mount, new
     one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
     one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
     await one.write(handle, handle.file.size, b"+")
-    assert await one.io.fetch_and_read(handle, 0, 99) == b"old+"
+    assert await one.io.read(handle, 0, 99) == b"old+"

@@ -39,7 +39,7 @@ async def test_it_keeps_its_blocks_until_it_is_closed(autojump_clock, mount, blo
 
     await collect()
     await collect()
-    assert await one.io.fetch_and_read(handle, 0, len(data)) == data
+    assert await one.io.read(handle, 0, len(data)) == data
     await one.io.release(handle)
     await trio.sleep(1)
     await collect()

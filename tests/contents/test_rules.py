@@ -3,18 +3,17 @@
 import os
 import random
 
-import pyfuse3
 import pytest
 import trio
 import trio.testing
 
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.read_ahead import STREAM_FROM
-from qunfs.fuse_client.errors import StatusError
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import replicated_io
+from qunfs.vfs import replicated
+from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE, BOB, SUPERUSER
 
 
@@ -34,7 +33,7 @@ async def test_a_commit_keeps_a_size_that_another_has_set(mount):
     obj = await one.create()
     handle = await one.open(obj)
     await one.write(handle, 0, b"1")
-    await two.io.resize((await two.open(obj)).file, sattr3(size=3), ALICE)
+    await two.io.truncate((await two.open(obj)).file, sattr3(size=3), ALICE)
     await one.io.release(handle)
     assert await two.get(obj) == b"1\0\0"
 
@@ -56,7 +55,7 @@ async def test_a_busy_writer_does_not_starve_another(mount, nursery):
     async def hammer():
         for number in range(10**6):
             await one.write(handle, 0, b"%6d" % number)
-            await one.io.flush(handle.file)
+            await one.io.flush(handle)
 
     nursery.start_soon(hammer)
     for _ in range(10):
@@ -76,7 +75,7 @@ async def test_blocks_are_stored_again_after_a_long_sleep(mount, blocks):
         blocks.kept.clear()
 
     one.core.before_update.append(sleep)
-    await one.io.resize(handle.file, sattr3(size=len(data)), ALICE)
+    await one.io.truncate(handle.file, sattr3(size=len(data)), ALICE)
     assert await mount().get(obj) == data
 
 
@@ -125,7 +124,7 @@ async def test_local_files_stay_local_until_they_are_truncated(mount):
     after = mount(store=before.store)
     await after.put(obj, b"L")
     assert await after.get(obj) == b"Local"
-    with pytest.raises(pyfuse3.FUSEError, match="remote"):
+    with pytest.raises(StatusError, match="REMOTE"):
         await other.get(obj)
     await after.put(obj, b"shared", flags=os.O_WRONLY | os.O_TRUNC)
     assert await other.get(obj) == b"shared"
@@ -136,7 +135,7 @@ async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
     one, local = mount(), mount(replicated=False)
     obj = await one.create()
     await one.put(obj, b"shared")
-    with pytest.raises(pyfuse3.FUSEError, match="remote"):
+    with pytest.raises(StatusError, match="REMOTE"):
         await local.get(obj)
     await local.put(obj, b"local", flags=os.O_WRONLY | os.O_TRUNC)
     assert (await one.service.contents(ALICE, obj)).root == b""
@@ -145,8 +144,8 @@ async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
 @pytest.mark.parametrize("files", [1, 12])
 @pytest.mark.parametrize("removed", [False, True])
 async def test_memory_is_bounded(mount, monkeypatch, files, removed):
-    monkeypatch.setattr(replicated_io, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
-    monkeypatch.setattr(replicated_io, "HELD_MAX", 4 * BLOCK_BYTES)
+    monkeypatch.setattr(replicated, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
+    monkeypatch.setattr(replicated, "HELD_MAX", 4 * BLOCK_BYTES)
     one, piece = mount(), random.Random(1).randbytes(100_000)
     handles = [await one.open(await one.create(b"%d" % number)) for number in range(files)]
     for number in range(files * removed):
@@ -156,14 +155,14 @@ async def test_memory_is_bounded(mount, monkeypatch, files, removed):
             await one.write(handle, turn * len(piece), piece)
             assert sum(each.file.draft.held for each in handles) < min(5, 3 * files) * BLOCK_BYTES
     for handle in handles:
-        assert await one.io.fetch_and_read(handle, 0, 10**7) == 16 * piece
+        assert await one.io.read(handle, 0, 10**7) == 16 * piece
 
 
 async def test_a_file_that_stays_open_is_written_back(autojump_clock, mount):
     one = mount()
     obj = await one.create()
     await one.write(await one.open(obj), 0, b"a line")
-    await trio.sleep(replicated_io.WRITE_BACK_S + 1)
+    await trio.sleep(replicated.WRITE_BACK_S + 1)
     assert await mount().get(obj) == b"a line"
 
 
@@ -181,7 +180,7 @@ async def test_an_append_finds_the_end_when_the_kernel_has_not_taken_the_last_an
     obj = await one.create()
     await two.put(obj, b"." * end)
     for size in range(end + 1):
-        one.files.kernel_sizes.answered(obj, size)
+        one.kernel.sizes.answered(obj, size)
     await one.put(obj, b"x", taken, os.O_WRONLY | os.O_APPEND)
     assert await two.get(obj) == b"." * end + b"x"
 
@@ -194,7 +193,7 @@ async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
     for _ in range(3):
         handle, before = await two.open(obj), blocks.fetched
         for at in range(0, len(data), BLOCK_BYTES):
-            is_right = await two.io.fetch_and_read(handle, at, BLOCK_BYTES) == data[at : at + BLOCK_BYTES]
+            is_right = await two.io.read(handle, at, BLOCK_BYTES) == data[at : at + BLOCK_BYTES]
             assert is_right
             await trio.testing.wait_all_tasks_blocked()
         fetched.append(blocks.fetched - before)
@@ -209,7 +208,7 @@ async def test_a_write_in_place_stays_there_while_the_size_is_in_doubt(mount):
     obj = await one.create()
     await two.put(obj, b"....")
     for size in (1, 4):
-        one.files.kernel_sizes.answered(obj, size)
+        one.kernel.sizes.answered(obj, size)
     await one.put(obj, b"x", 2, os.O_WRONLY | os.O_APPEND)
     assert await two.get(obj) == b"..x."
 
@@ -220,7 +219,7 @@ async def test_a_stream_that_is_changed_on_the_way_is_fetched_once(mount, blocks
     await one.put(obj, random.Random(3).randbytes(count * BLOCK_BYTES))
     handle = await two.open(obj)
     for at in range(0, count * BLOCK_BYTES, BLOCK_BYTES):
-        await two.io.fetch_and_read(handle, at, BLOCK_BYTES)
+        await two.io.read(handle, at, BLOCK_BYTES)
         if at >= count // 2 * BLOCK_BYTES:
             await two.write(handle, at, b"x")
         await trio.testing.wait_all_tasks_blocked()
@@ -237,7 +236,7 @@ async def test_streams_share_what_is_fetched_ahead(mount, blocks):
         handles.append(await two.open(obj))
     for at in range(0, count * BLOCK_BYTES, BLOCK_BYTES):
         for handle in handles:
-            await two.io.fetch_and_read(handle, at, BLOCK_BYTES)
+            await two.io.read(handle, at, BLOCK_BYTES)
             await trio.testing.wait_all_tasks_blocked()
     assert blocks.fetched == streams * (count + 1)
 
@@ -249,7 +248,7 @@ async def test_files_that_are_read_in_turn_each_get_all_of_it(mount, blocks):
         await one.put(obj, random.Random(number).randbytes(24 * BLOCK_BYTES))
         handle, before = await two.open(obj), blocks.fetched
         for index in range(24):
-            await two.io.fetch_and_read(handle, index * BLOCK_BYTES, BLOCK_BYTES)
+            await two.io.read(handle, index * BLOCK_BYTES, BLOCK_BYTES)
             await trio.testing.wait_all_tasks_blocked()
             if index == 6:
                 ahead.append(blocks.fetched - before)

@@ -17,7 +17,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import file_io
+from qunfs.vfs import open_file
 from qunfs.vfs.contents import ContentStore, is_cut
 from tests.fuse.conftest import Mount, Mounter
 from tests.fuse.crashes import content_file, crash
@@ -171,7 +171,7 @@ async def test_killed_when_it_was_all_but_over(machine, monkeypatch):
 
     obj = await machine.make()
     with monkeypatch.context() as patched:
-        patched.setattr(file_io, "unmark", die)
+        patched.setattr(open_file, "unmark", die)
         with pytest.raises(Killed):
             await machine.truncate(obj, 4)
     assert machine.cut()

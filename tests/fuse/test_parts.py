@@ -9,10 +9,12 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client.attributes import RELATIME_NS, AttributeCache, entry_attributes, relatime_due
-from qunfs.fuse_client.errors import StatusError, errno_of, handler
+from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.errors import errno_of, handler
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.attribute_cache import RELATIME_NS, AttributeCache, relatime_due
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.name_cache import ABSENT, NameCache
 
 FILE = fattr3(ftype3.NF3REG, 0o640, 1, 10, 20, 1000, 1000, (0, 0), 0, 77, 1, 2, 3)

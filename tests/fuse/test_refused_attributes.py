@@ -3,13 +3,13 @@
 from contextlib import closing
 from types import SimpleNamespace
 
-from qunfs.fuse_client.attributes import AttributeCache
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.file_io import FileIO
 from qunfs.vfs.files import Files
+from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import NameCache
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.support.local_qu import START_NS, LocalQu
@@ -24,5 +24,5 @@ async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
         files.learn(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())
         gathering.refused, gathering.spared = 1, {true.fileid}
         with files.using(true.fileid) as file:
-            await FileIO(house.service, contents, files, lambda _: None).know(file, ROOT_USER)
+            await FileLayer(house.service, contents, files).know(file, ROOT_USER)
             assert file.known == true

@@ -75,7 +75,7 @@ class Server:
     def kill(self):
         if self._store is not None:
             for file in self.data._files.all():
-                file.drop_descriptor()
+                file.local.close()
             self._store.close()
             self._store = None
 

@@ -8,7 +8,6 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant, require_any
@@ -21,6 +20,7 @@ from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import opaque, uint, uints
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
+from qunfs.vfs.errors import StatusError, check
 
 log = logging.getLogger("qunfs.nfs")
 

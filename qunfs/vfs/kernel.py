@@ -1,0 +1,61 @@
+"""The hook for a front end whose kernel caches sizes, attributes and pages.  The NFS server has none."""
+
+from contextlib import AbstractContextManager, nullcontext
+from typing import ClassVar, Final
+
+from qunfs.blocks.draft import Version
+from qunfs.vfs.open_file import Handle
+
+_UNWATCHED: Final = nullcontext()
+
+
+class Kernel:
+    """What the file layer tells a kernel and asks of it.  This class stands for no kernel at all."""
+
+    orders_writes: ClassVar[bool] = False
+    """Whether it keeps a file's writes apart from its truncations."""
+
+    def waiting(self, _handle: Handle, /) -> AbstractContextManager[None]:
+        """Around a read, write or flush that may wait for servers."""
+        return _UNWATCHED
+
+    # --- attributes and sizes -----------------------------------------------------------------------------------------
+
+    def answered(self, obj: int, size: int, /) -> None:
+        """It is given a file's attributes."""
+
+    def invalidate(self, obj: int, /) -> None:
+        """The attributes have changed without it."""
+
+    def grew(self, obj: int, /) -> None:
+        """Local contents were found longer than it has been told."""
+
+    def truncated(self, obj: int, size: int, /) -> None:
+        """Replicated contents have the size that it has asked for."""
+
+    def forget(self, obj: int, /) -> None:
+        """An object is removed and no longer in use."""
+
+    # --- writes -------------------------------------------------------------------------------------------------------
+
+    def place(self, handle: Handle, offset: int, _size: int, end: int, /) -> int:
+        """Where a write belongs in a file that ends at ``end``.  Local contents ask only for handles that append."""
+        return end if handle.appends else offset
+
+    def leaves_time(self, _handle: Handle, _offset: int, _size: int, _end: int, /) -> bool:
+        """Whether a write is of mapped pages that changed before the file's time was set."""
+        return False
+
+    # --- pages --------------------------------------------------------------------------------------------------------
+
+    def opened(self, handle: Handle, /) -> None:
+        """An open is about to succeed; StatusError refuses it."""
+
+    def released(self, handle: Handle, /) -> None:
+        """A handle that it has had ends."""
+
+    def followed(self, obj: int, version: Version, /) -> None:
+        """The replicas have this version of replicated contents."""
+
+    def committed(self, obj: int, version: Version, /) -> None:
+        """Its own writes have made this version."""

@@ -1,0 +1,282 @@
+"""What the FUSE and NFS front ends call for everything that touches contents, and the close-to-open rule.
+
+Opening a file asks for its attributes.  Writes go to the contents at once and make the file *dirty*; flush, fsync and
+release then tell the attribute object in one SETATTR (docs/internals/file-layer.md).
+"""
+
+import logging
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import nullcontext, suppress
+from typing import Any, Final
+
+import trio
+
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files, may_read, may_write
+from qunfs.vfs.interface import Contents
+from qunfs.vfs.local import LocalContents
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.replicated import ReplicatedContents
+from qunfs.vfs.replication import Replication
+from qunfs.vfs.reports import Reports
+from qunfs.vfs.roots import may_be_outdated
+
+log = logging.getLogger(__name__)
+
+
+class FileLayer:
+    """Opens, reads, writes, truncates and reports the files of one mount or NFS server."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        store: ContentStore,
+        files: Files,
+        replication: Replication | None = None,
+        *,
+        revalidate: bool = True,
+        on_lost_writes: Callable[[], None] | None = None,
+    ) -> None:
+        """``revalidate``: whether every open asks the service even when fresh attributes are cached.
+
+        With ``on_lost_writes``, local contents are synced before the replicas hear of a greater size, and it is called
+        if that fails.
+        """
+        self._store, self._files, self._replication, self._revalidate = store, files, replication, revalidate
+        self._kernel, self._gathering = files.kernel, files.gathering
+        self._reports = reports = Reports(files, store.identity)
+        local = LocalContents(service, store, files, reports, on_lost_writes)
+        self._contents: Final[Contents] = (
+            local if replication is None else ReplicatedContents(service, store, files, reports, local, replication)
+        )
+        reports.contents = self._contents
+        self._writes_never_wait = replication is None and files.kernel.orders_writes
+
+    def statvfs(self) -> os.statvfs_result:
+        """The free space for contents."""
+        local = self._store.statvfs()
+        return local if self._replication is None else self._replication.statvfs(local)
+
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    async def open(
+        self,
+        obj: int,
+        flags: int,
+        credentials: Credentials,
+        looked_up: bool = False,
+        permit: Callable[[fattr3], None] | None = None,
+    ) -> Handle:
+        """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
+
+        ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
+        ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
+        """
+        writing = flags & os.O_ACCMODE != os.O_RDONLY
+        if writing and self._replication is not None and not self._replication.may_write():  # or only close would tell
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+        file = self._files.pin(obj)
+        try:
+            cached = self._files.cached(obj) if looked_up or not self._revalidate else None
+            if cached is not None and cached[0].store == self._store.identity:  # others change without a word to us
+                self._files.learn(*cached)
+            else:
+                await self._contents.fetch(file, credentials)
+            if permit is not None:
+                permit(file.known)
+            else:
+                self._require_access(file.known, flags, credentials)
+            if flags & os.O_TRUNC:
+                await self.truncate(file, sattr3(size=0), credentials)
+            else:
+                if writing and not self._files.is_here(file.known):
+                    await self._take_over_if_empty(file, credentials)
+                self._files.require_here(file)
+                if not file.local.loaded or file.local.mending:
+                    await self._load(file, flags)
+            handle = _handle(file, credentials, flags)
+            handle.keeps_atime = bool(flags & os.O_NOATIME)
+            self._kernel.opened(handle)
+            self._contents.opened(file)
+        except BaseException:
+            self._files.unpin(file)
+            raise
+        file.handles += 1  # and stays pinned
+        file.opener = credentials
+        return handle
+
+    def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
+        """The kernel may have gone by older attributes.  Roots are for readers only, so then reading is checked too."""
+        access = flags & os.O_ACCMODE
+        if (access != os.O_RDONLY and not may_write(attributes, who)) or (
+            self._replication is not None and access != os.O_WRONLY and not may_read(attributes, who)
+        ):
+            raise StatusError(nfsstat3.NFS3ERR_ACCES)
+
+    async def _take_over_if_empty(self, file: OpenFile, credentials: Credentials) -> None:
+        """Own a file from now on that has nothing in another store; nothing of what is written there is to be lost."""
+        while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
+            try:
+                await self.truncate(file, sattr3(size=0), credentials, guard=file.known.ctime)
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    raise
+                await self._contents.fetch(file, credentials)
+
+    async def _load(self, file: OpenFile, flags: int) -> None:
+        """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
+        try:
+            await self._contents.load(file)
+        except StatusError:
+            if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
+                raise
+
+    def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
+        """A handle of a file that was created this moment: nothing to ask, nothing to learn, nothing to look for."""
+        file = self._files.pin(attributes.fileid)
+        file.handles += 1
+        file.opener = credentials
+        if file.attributes is None:
+            file.attributes = attributes
+        self._contents.opened(file, attributes)
+        return _handle(file, credentials, flags)
+
+    async def know(self, file: OpenFile, credentials: Credentials) -> None:
+        """Have attributes of a file, not older than the attribute time-out.  A root is never cached."""
+        cached = self._files.cached(file.object) if self._replication is None else None
+        if cached is not None:
+            self._files.learn(*cached)
+        else:
+            await self._contents.fetch(file, credentials)
+
+    def outdated(self, obj: int) -> OpenFile | None:
+        """The open file of an object if others may have changed its contents since it was last asked for."""
+        file = self._files.find(obj)
+        return file if file is not None and may_be_outdated(file, self._files) else None
+
+    async def before_unlink(self, file: OpenFile, credentials: Credentials) -> None:
+        """For an :meth:`outdated` file: once it has no name, nobody can ask what others have written to it."""
+        with self._files.using(file.object), suppress(StatusError):
+            await self._contents.fetch(file, credentials)
+
+    # --- contents -----------------------------------------------------------------------------------------------------
+
+    def read(self, handle: Handle, offset: int, size: int) -> Coroutine[Any, Any, bytes]:
+        """Contents from an offset; short only at the end of the file."""
+        return self._contents.read(handle, offset, size)
+
+    async def write(self, handle: Handle, offset: int, data: bytes, before: Callable[[], None] | None = None) -> int:
+        """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next report.
+
+        ``before`` is called when nothing can come between it and the write any more.
+        """
+        if self._writes_never_wait and before is None:
+            return self._contents.write(handle, offset, data)
+        with self._kernel.waiting(handle):
+            await self._contents.prepare_write(handle)
+            async with handle.file.lock:  # apart from truncations and commits
+                if before is not None:
+                    before()
+                return self._contents.write(handle, offset, data) if data else 0
+
+    def truncate(
+        self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
+    ) -> Coroutine[Any, Any, None]:
+        """SETATTR with a size, which also supersedes unreported changes.
+
+        ``granted``: by an open for writing; ``guard``: the ctime that the file must still have, or this is NOT_SYNC.
+        """
+        return self._contents.truncate(file, new, credentials, granted, guard)
+
+    # --- reporting and closing ----------------------------------------------------------------------------------------
+
+    async def report(self, file: OpenFile) -> None:
+        """Tell the attribute object what changed, if anything did."""
+        if file.dirty and not file.removed:
+            async with file.lock:
+                await self._reports.report(file)
+
+    async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
+        """SETATTR without a size, together with unreported changes; False when it must go by itself.
+
+        Otherwise the SETATTR of the next flush would overwrite times, or clear set-id bits, that were set after the
+        write.  Changes that can go nowhere are the writer's concern.
+        """
+        async with file.lock:
+            try:
+                return await self._reports.report_with(file, new, credentials)
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_REMOTE:
+                    raise
+                return False
+
+    async def flush(self, handle: Handle) -> None:
+        """close(2): whoever opens the file next sees what was written, unless the mount writes back."""
+        file, gathering = handle.file, self._gathering
+        if not handle.writes and file.replicated is not None:
+            return  # a reader neither waits for the commit of another's writes nor gets its error
+        has_queued = gathering.holds_up_close(file.object)
+        if has_queued or file.dirty:
+            with self._kernel.waiting(handle):
+                with gathering.deferring(file.object) if has_queued else nullcontext():
+                    await self.report(file)
+                if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
+                    await gathering.flush()
+        self._contents.tell_loss(file)
+
+    async def fsync(self, handle: Handle) -> None:
+        """fsync(2): make contents durable, tell the attribute object, and wait for all queued updates."""
+        file = handle.file
+        if file.local.fd is not None and not file.removed:
+            await trio.to_thread.run_sync(os.fsync, file.local.fd)
+        await self.report(file)
+        self._contents.tell_loss(file)
+        await self._gathering.sync()
+
+    async def sync(self, file: OpenFile) -> None:
+        """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
+        async with file.lock:
+            if file.local.fd is not None and not file.removed:
+                await trio.to_thread.run_sync(os.fsync, file.local.fd)
+            await self._reports.report(file)
+        self._contents.tell_loss(file)
+
+    async def release(self, handle: Handle) -> None:
+        """The last descriptor of a handle was closed."""
+        try:
+            if handle.file.dirty:
+                await self.report(handle.file)
+        finally:
+            self._kernel.released(handle)
+            self.abandon(handle)
+
+    def abandon(self, handle: Handle) -> None:
+        """End a handle that no kernel has had, without reporting anything."""
+        handle.file.handles -= 1
+        self._files.unpin(handle.file)
+
+    async def close(self) -> None:
+        """Report what is still dirty, as far as the service answers."""
+        try:
+            for file in self._files.all():
+                try:
+                    await self.report(file)
+                except (StatusError, OSError, QunfsError) as error:
+                    later = "; the next open does it" if file.replicated is None else ""
+                    log.warning("object %x: its last write is not recorded (%s)%s", file.object, error, later)
+        finally:
+            for file in self._files.all():
+                if file.replicated is not None and file.dirty and not file.removed:
+                    log.error("object %x is still open, and its last writes could not be stored: lost", file.object)
+
+
+def _handle(file: OpenFile, credentials: Credentials, flags: int) -> Handle:
+    access = flags & os.O_ACCMODE
+    appends = bool(flags & os.O_APPEND)
+    return Handle(file, credentials, appends=appends, can_map=access == os.O_RDWR, writes=access != os.O_RDONLY)

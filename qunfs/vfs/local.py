@@ -1,0 +1,324 @@
+"""Contents in the folder of one mount or NFS server.
+
+The store that wrote first owns the contents.  Elsewhere the file can be looked at but not read or written (EREMOTE),
+until somebody truncates it to zero and so takes it over.
+"""
+
+import errno
+import logging
+import os
+from collections.abc import Callable
+from functools import partial
+
+import trio
+
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore, is_cut, is_marked, is_writable, mark, mark_cut, read_all, unmark, write_all
+from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.reports import Reports
+
+log = logging.getLogger(__name__)
+
+
+class LocalContents:
+    """:class:`Contents` whose writes go to a file on this machine at once."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        store: ContentStore,
+        files: Files,
+        reports: Reports,
+        on_lost_writes: Callable[[], None] | None = None,
+    ) -> None:
+        self._service, self._store, self._files, self._reports = service, store, files, reports
+        self._kernel = files.kernel
+        self.on_lost_writes = on_lost_writes
+
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    async def fetch(self, file: OpenFile, who: Credentials) -> None:
+        if file.removed:
+            return
+        asked = self._files.cache.now()
+        result = await self._service.getattr(who, file.object)
+        if not file.removed:  # by this mount, meanwhile
+            self._files.check_itself(result.status, file.object)
+            cached = self._files.cache.fresh(file.object)
+            self._files.learn(result.obj_attributes, asked)
+            if cached is not None and cached[0].ctime != file.known.ctime:
+                self._kernel.invalidate(file.object)
+
+    async def load(self, file: OpenFile, kept: int | None = None) -> None:
+        """Look for the contents; if a crash left them ahead of the attribute object, tell it now.
+
+        ``kept``: how much of them is wanted, if somebody is about to cut off the rest.
+        """
+        if file.local.loaded and not file.local.mending:
+            return
+        async with file.lock:
+            if file.local.loaded:
+                return
+            fd = self._open_contents(file) if self._files.is_here(file.known) else None
+            self._require_whole(file, fd, kept)
+            file.local.fd = fd
+            file.local.loaded = True
+            if fd is not None:
+                status = os.fstat(fd)
+                file.local.marked, file.local.cut = is_marked(status), is_cut(status)
+                file.local.reads_only = not is_writable(fd)
+                await self._mend(file, status)
+
+    def _require_whole(self, file: OpenFile, fd: int | None, kept: int | None) -> None:
+        """Refuse contents with EIO that are missing, or shorter than they were: a mount only ever leaves longer ones.
+
+        ``kept``: as for :meth:`load`.
+        """
+        size = file.known.size
+        wanted = size if kept is None else min(size, kept)
+        if fd is None:
+            if wanted == 0:
+                return
+            log.error(
+                "contents of object %x (%d bytes) are missing from the contents folder: restore or truncate them",
+                file.object,
+                size,
+            )
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+        status = os.fstat(fd)
+        if is_marked(status) or status.st_size >= wanted:
+            return
+        os.close(fd)
+        log.error(
+            "contents of object %x have %d bytes and had %d: the disk has lost the rest, most likely in a power cut; "
+            "restore them, or keep what there is: truncate -s %d FILE",
+            file.object,
+            status.st_size,
+            size,
+            status.st_size,
+        )
+        raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    def _open_contents(self, file: OpenFile) -> int | None:
+        """A descriptor of the contents, without an end that a mount had not cut off yet when it was killed."""
+        fd = self._store.open(file.object)
+        if fd is None:
+            return None
+        try:
+            status = os.fstat(fd)
+            if is_cut(status) and is_writable(fd):
+                if status.st_size > file.known.size:
+                    log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
+                    os.ftruncate(fd, file.known.size)
+                unmark(fd)
+        except BaseException:
+            os.close(fd)
+            raise
+        return fd
+
+    async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
+        if file.local.cut or (not file.local.marked and status.st_size == file.known.size):
+            return
+        log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
+        owner = Credentials(file.known.uid, file.known.gid)
+        file.note_change(owner, max(status.st_mtime_ns, file.known.mtime))
+        file.local.mending, file.local.mended_from = True, file.known.size
+        try:
+            await self.sync_before_growing(file)
+            await self._reports.report(file)
+            self._kernel.grew(file.object)
+        except (StatusError, OperationRefused) as error:  # the file stays dirty, and this mount shows what it has
+            log.warning("object %x: recording its last write failed with %s", file.object, error)
+        finally:
+            file.local.mending = False
+        self._kernel.invalidate(file.object)
+
+    def opened(self, file: OpenFile, created: fattr3 | None = None) -> None:
+        if created is not None:
+            file.local.loaded = True
+
+    # --- reading and writing ------------------------------------------------------------------------------------------
+
+    async def read(self, handle: Handle, offset: int, size: int) -> bytes:
+        file = handle.file
+        self._files.require_here(file)
+        if file.local.fd is None or not self._files.is_here(file.known):
+            return b""
+        try:
+            data = read_all(file.local.fd, size, offset)
+        except OSError as error:
+            name_contents(error, file)
+            raise
+        if not handle.keeps_atime:
+            self._files.accessed(file.known)
+        return data
+
+    async def prepare_write(self, handle: Handle) -> None:
+        """There is nothing to wait for."""
+
+    def write(self, handle: Handle, offset: int, data: bytes) -> int:
+        file, size = handle.file, len(data)
+        self._files.require_here(file, to_change=True)
+        try:
+            fd = self._descriptor(file)
+            if handle.appends:
+                offset = self._kernel.place(handle, offset, size, os.fstat(fd).st_size)
+            if file.time_stands_until and self._kernel.leaves_time(handle, offset, size, os.fstat(fd).st_size):
+                write_all(fd, data, offset)
+                return size
+            if not (file.local.marked or file.removed or _shows_in_size(file, offset)):
+                mark(fd)
+                file.local.marked, file.local.cut = True, False
+            try:
+                write_all(fd, data, offset)
+            finally:
+                file.note_change(handle.credentials, self._files.now_ns())
+        except OSError as error:
+            name_contents(error, file)
+            raise
+        return size
+
+    def _descriptor(self, file: OpenFile, kept: int | None = None) -> int:
+        """The descriptor of the contents, made if there are none, with which they can be changed.
+
+        ``kept``: as for :meth:`load`.
+        """
+        if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
+            self._open_to_change(file, kept)
+        if file.local.fd is None:
+            file.local.fd = self._store.create(file.object)
+            if file.removed:
+                self._files.detach(file.object)
+        file.local.loaded = True
+        return file.local.fd
+
+    def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
+        """Open the contents, if there are any; EROFS if they still can only be read."""
+        fd = self._open_contents(file)
+        if (fd is None and file.local.reads_only) or (fd is not None and not is_writable(fd)):
+            if fd is not None:
+                os.close(fd)
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        if not file.local.loaded:
+            self._require_whole(file, fd, kept)
+        file.local.close()
+        file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
+        file.local.marked = fd is not None and is_marked(os.fstat(fd))
+
+    # --- telling the attribute object ---------------------------------------------------------------------------------
+
+    async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
+        asked = self._files.cache.now()
+        file.local.telling = True
+        setattr_ = partial(self._service.setattr, who, file.object, new, guard)
+        shrinks = new.size is not None and new.size < file.known.size  # contents are cut next, which cannot be undone
+        result = await (self._files.gathering.for_good(file.object, setattr_) if shrinks else setattr_())
+        if result.status in GONE and file.handles:  # removed elsewhere: what is open here lives on
+            self._files.removed_elsewhere(file)
+            return
+        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty:
+            log.error("object %x: another store took its contents over; what was written here is lost", file.object)
+        self._files.learn(result.obj_wcc.after, asked)
+        self._files.check(result.status, file.object)
+        file.local.telling = file.known.size != new.size
+
+    def tell_loss(self, file: OpenFile) -> None:
+        """The commit itself fails when writes are lost."""
+
+    async def sync_before_growing(self, file: OpenFile) -> None:
+        """A size is about to be told that was raised by a truncation, or left by a killed process."""
+        if self.on_lost_writes is None or file.local.fd is None:
+            return
+        try:
+            await trio.to_thread.run_sync(os.fsync, file.local.fd)
+        except OSError:
+            self.on_lost_writes()
+            raise
+
+    async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
+        """Contents grow before the attribute object knows and shrink after: a refusal must lose nothing.
+
+        If the mount is killed in between, the note of the cut has the next open cut them; without it, since there were
+        unreported changes as well, the next open records all of them.
+        """
+        size = new.size or 0
+        if size > 0:
+            self._files.require_here(file, to_change=True)
+            await self.load(file, kept=size)
+        async with file.lock:
+            if not self._files.is_here(file.known):
+                file.lose_contents()
+                self._store.discard(file.object)  # of an older generation
+            if size == 0 and file.local.loaded and file.local.fd is None:
+                fd, before = None, 0
+            else:
+                fd = self._descriptor(file, kept=size)
+                before = os.fstat(fd).st_size
+            changes = file.changes
+            if fd is not None and size > before:
+                os.ftruncate(fd, size)
+            if (
+                fd is not None
+                and size < before == file.known.size
+                and not (file.dirty or file.local.marked or file.removed)
+            ):
+                mark_cut(fd)
+                file.local.cut = True
+            if file.removed:
+                if fd is not None and size < before:  # a gathered removal may yet be lost
+                    mark(fd)
+                    file.local.marked, file.local.cut = True, False
+                file.note_change(who, self._files.now_ns())
+            else:
+                await self._send_size(file, new, who, before, granted, guard)
+            if (
+                file.local.fd is not None and size < before
+            ):  # it is closed if the file was removed and is another store's
+                self._cut(file, file.local.fd, size, who)
+            file.settle(changes)
+
+    def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
+        """Have contents as long as the attribute object says by now; if they cannot be, it must hear of it."""
+        try:
+            os.ftruncate(fd, size)
+        except OSError:
+            file.note_change(who, self._files.now_ns())
+            raise
+
+    async def _send_size(
+        self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
+    ) -> None:
+        if (new.size or 0) > file.known.size:
+            await self.sync_before_growing(file)
+        generation = file.known.generation if new.size else None
+        new = new._replace(store=self._store.identity, generation=generation)
+        try:
+            if granted:
+                await self._reports.commit_granted(file, new, who)
+            else:
+                await self._reports.contents.commit(file, new, who, guard)
+        except StatusError:
+            if file.local.fd is not None and os.fstat(file.local.fd).st_size > before:
+                os.ftruncate(file.local.fd, before)
+            if file.local.fd is not None and file.local.cut:
+                unmark(file.local.fd)
+                file.local.cut = False
+            raise
+
+
+def _shows_in_size(file: OpenFile, offset: int) -> bool:
+    """Whether a write there that changes anything makes the size differ from the attribute object's.
+
+    It does if nothing below that size is touched, no other size is on its way, and none has left an end that is to go.
+    """
+    return not file.local.telling and not file.local.cut and offset >= file.known.size
+
+
+def name_contents(error: OSError, file: OpenFile) -> None:
+    """Have an error, the disk's most likely, say in the log whose contents these are."""
+    error.filename = f"contents of object {file.object:x}"

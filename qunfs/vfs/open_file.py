@@ -1,0 +1,167 @@
+"""What is known of a file in use: in general, of its local contents, and of its replicated ones.
+
+An :class:`OpenFile` exists while a handle or a request uses the object; it holds the only descriptor of its contents.
+A file that is removed while open lives on in its OpenFile, without an object.
+"""
+
+import os
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Final
+
+from qunfs.blocks.draft import Draft
+from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.cheap_lock import CheapLock
+from qunfs.vfs.contents import unmark
+from qunfs.vfs.errors import StatusError
+
+SUPERUSER: Final = Credentials(0, 0)
+
+
+@dataclass(eq=False, slots=True)
+class LocalState:
+    """Of contents in the folder."""
+
+    fd: int | None = None
+    loaded: bool = False
+    """Whether the contents folder was looked at: from then on no descriptor means no contents."""
+    reads_only: bool = False
+    """Whether the descriptor is good for reading only: the disk was when it was opened."""
+    marked: bool = False
+    """Whether the contents carry the mark."""
+    cut: bool = False
+    """Whether the contents carry the note of a cut."""
+    mending: bool = False
+    """Whether changes are being told that an earlier mount had not reported."""
+    mended_from: int | None = None
+    """The size that the attribute object had when they were found."""
+    telling: bool = False
+    """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
+
+    def close(self) -> None:
+        """Give up the descriptor."""
+        fd, self.fd = self.fd, None
+        if fd is not None:
+            os.close(fd)  # for good, even if it fails
+
+
+@dataclass(eq=False, slots=True)
+class ReplicatedState:
+    """Of contents in blocks."""
+
+    draft: Draft
+    root_ctime: int | None = None
+    """The ctime at which the file had the draft's base; None until a root is known."""
+    rebases: int = 0
+    """Counts the changes that the kernel has had no part in."""
+    has_lost_writes: bool = False
+    """Whether writes to local contents were dropped for these, and no writer has heard of it."""
+
+
+@dataclass(eq=False, slots=True)
+class OpenFile:
+    """A regular file in use here.  Its contents may go from local to replicated meanwhile."""
+
+    object: int
+    attributes: fattr3 | None = None
+    """The newest attributes that the service gave; never None once a handle exists."""
+    users: int = 0
+    """Handles and requests."""
+    handles: int = 0
+    _: KW_ONLY
+    opener: Credentials = SUPERUSER
+    """Who last opened it: the client may ask in that name."""
+    removed: bool = False
+    doubted: bool = False
+    """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
+    lock: CheapLock = field(default_factory=CheapLock)
+    """Held while sizes travel: two SETATTRs under way could take effect in the wrong order."""
+
+    dirty: bool = False
+    """Whether the contents have changes that the attribute object was not told about."""
+    changes: int = 0
+    """Counts changes, so that a SETATTR can tell whether it covered them all."""
+    mtime: int = 0
+    """When the contents last changed, if dirty."""
+    writer: Credentials = SUPERUSER
+    """Who last changed the contents, if dirty."""
+    time_stands_until: float = 0.0
+    """Until when pages of a mapping leave the time as it is, because it was set after them."""
+
+    local: LocalState = field(default_factory=LocalState)
+    replicated: ReplicatedState | None = None
+
+    @property
+    def known(self) -> fattr3:
+        """The attributes of a file whose attributes were fetched."""
+        if self.attributes is None:
+            raise StatusError(nfsstat3.NFS3ERR_STALE)
+        return self.attributes
+
+    @property
+    def draft(self) -> Draft | None:
+        """Its replicated contents, if it has any."""
+        return None if self.replicated is None else self.replicated.draft
+
+    @property
+    def size(self) -> int:
+        """The size as seen here: that of the contents while they are ahead of the attribute object."""
+        if self.local.fd is not None and (self.dirty or self.removed):
+            return os.fstat(self.local.fd).st_size
+        return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
+
+    def note_change(self, writer: Credentials, mtime: int) -> None:
+        """The contents changed: a change is later than any before, whatever the clocks of others say."""
+        before = max(0 if self.attributes is None else self.attributes.ctime, self.mtime if self.dirty else 0)
+        self.changes += 1
+        self.dirty = True
+        self.writer = writer
+        self.mtime = mtime if mtime > before else WALL.after(before)
+
+    def settle(self, changes: int) -> None:
+        """The attribute object knows all changes up to number ``changes``."""
+        if self.changes == changes and not self.removed:
+            self.dirty, local = False, self.local
+            if (local.marked or local.cut) and local.fd is not None:
+                with suppress(OSError):  # the disk is read-only: the next open tells it once more
+                    unmark(local.fd)
+                    local.marked = local.cut = False
+
+    def catch_up(self) -> None:
+        """Cut off what a truncation has cut whose answer nobody waited for."""
+        fd = self.local.fd
+        if self.local.cut and fd is not None and not self.dirty and os.fstat(fd).st_size > self.known.size:
+            with suppress(OSError):  # as long as the disk is read-only
+                os.ftruncate(fd, self.known.size)
+
+    def lose_contents(self) -> None:
+        """The contents are another store's now: what was written here counts no more."""
+        local = self.local
+        local.close()
+        local.loaded, self.dirty, local.marked, local.cut = True, False, False, False
+
+
+@dataclass(eq=False, slots=True)
+class Handle:
+    """One open of a file, on behalf of whoever opened it."""
+
+    file: OpenFile
+    credentials: Credentials
+    keeps_atime: bool = False
+    """Opened with O_NOATIME."""
+    thread: int = 0
+    """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
+    appends: bool = False
+    """Opened with O_APPEND."""
+    can_map: bool = False
+    """Opened for reading and writing, as a mapping that writes needs it."""
+    writes: bool = True
+    """Opened for writing."""
+    executes: bool = False
+    """Opened by the kernel, to be run as a program."""
+    keeps_pages: bool = True
+    """Whether what the kernel has cached of the contents is still good."""
+    rebases: int = 0
+    """Those of the file when it was opened."""

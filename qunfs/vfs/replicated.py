@@ -1,0 +1,257 @@
+"""Files whose bytes the cluster keeps.  Writes stay in memory until a commit."""
+
+import contextlib
+import logging
+from typing import Final
+
+import trio
+
+from qunfs.blocks.draft import Draft
+from qunfs.blocks.read_ahead import ReadAhead
+from qunfs.blocks.renewing import renew
+from qunfs.blocks.vault import Vault
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.interface import Contents
+from qunfs.vfs.local import name_contents
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.replication import Replication
+from qunfs.vfs.reports import Reports
+from qunfs.vfs.roots import Roots, is_replicated, may_be_outdated, root_ctime
+
+log = logging.getLogger(__name__)
+
+FILE_HELD_MAX: Final = 16 * 1024 * 1024
+"""Uncommitted bytes of one file; the next write commits them first."""
+HELD_MAX: Final = 128 * 1024 * 1024
+"""The same for all files together."""
+SIZE_MAX: Final = 1 << 50
+"""Of a file: four levels of nodes."""
+WRITE_BACK_S: Final = 10.0
+"""How often files that stay open are committed."""
+_RENEWALS: Final = 3
+"""How often within the grace the blocks of a removed file are stored again."""
+
+_FAILURES: Final = (StatusError, OSError, QunfsError)
+
+
+class ReplicatedContents:
+    """:class:`Contents` in blocks.  Files that are still in the folder are passed on to ``local``."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        store: ContentStore,
+        files: Files,
+        reports: Reports,
+        local: Contents,
+        replication: Replication,
+    ) -> None:
+        self._files, self._reports, self._local, self._kernel = files, reports, local, files.kernel
+        files.stores.add(REPLICATED)
+        self._roots = Roots(service, store, files, replication.vault)
+        self._ahead = ReadAhead(replication.nursery)
+        self._held = 0
+        """At most what the drafts hold; counted anew when it seems too much."""
+        replication.nursery.start_soon(self._write_back)
+        replication.nursery.start_soon(self._keep_removed, replication)
+
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    async def fetch(self, file: OpenFile, who: Credentials) -> None:
+        try:
+            if not file.removed:
+                await self._roots.follow(file, who)
+        except StatusError:
+            if not file.removed:  # by this mount, meanwhile
+                raise
+
+    async def _catch_up(self, handle: Handle) -> None:
+        try:
+            await self.fetch(handle.file, handle.credentials)
+        except StatusError as error:
+            self._raise_unless_removed(handle.file, error)
+
+    async def load(self, file: OpenFile) -> None:
+        if not is_replicated(file):
+            await self._local.load(file)
+
+    def opened(self, file: OpenFile, created: fattr3 | None = None) -> None:
+        self._local.opened(file, created)
+        if created is not None:
+            if file.replicated is None:
+                self._roots.state_of(file).root_ctime = created.ctime
+        elif is_replicated(file) and root_ctime(file) is None:
+            raise StatusError(nfsstat3.NFS3ERR_STALE if file.removed else nfsstat3.NFS3ERR_ACCES)
+
+    # --- reading and writing ------------------------------------------------------------------------------------------
+
+    async def read(self, handle: Handle, offset: int, size: int) -> bytes:
+        file = handle.file
+        with self._kernel.waiting(handle):
+            if is_replicated(file) and root_ctime(file) != file.known.ctime:  # stat(2) may have shown a newer size
+                await self._catch_up(handle)
+            if not is_replicated(file):
+                return await self._local.read(handle, offset, size)
+            if root_ctime(file) is None:
+                raise StatusError(nfsstat3.NFS3ERR_STALE)
+            draft = self._roots.draft_of(file)
+            self._ahead.reading(file.object, draft, offset, size)
+            try:
+                data = await self._read(handle, draft, offset, size)
+            except OSError as error:
+                name_contents(error, file)
+                raise
+        if not handle.keeps_atime:
+            self._files.accessed(file.known)
+        return data
+
+    async def _read(self, handle: Handle, draft: Draft, offset: int, size: int) -> bytes:
+        base = draft.base
+        try:
+            return await draft.read(offset, size)
+        except OSError as error:
+            if not await self._roots.has_moved_on(handle.file, handle.credentials, base, error):
+                raise
+        return await draft.read(offset, size)
+
+    def write(self, handle: Handle, offset: int, data: bytes) -> int:
+        file = handle.file
+        if not is_replicated(file):
+            return self._local.write(handle, offset, data)
+        draft, end = self._roots.draft_of(file), file.size
+        offset = self._kernel.place(handle, offset, len(data), end)
+        _require_size(offset + len(data))
+        shown = file.mtime if file.dirty else file.known.mtime
+        self._held -= draft.held
+        draft.write(offset, data)
+        self._held += draft.held
+        file.note_change(handle.credentials, self._files.now_ns())
+        if file.time_stands_until and self._kernel.leaves_time(handle, offset, len(data), end):
+            file.mtime = shown
+        return len(data)
+
+    async def prepare_write(self, handle: Handle) -> None:
+        """Find the end for an append, before which a kernel never asks for attributes; and keep memory in bounds."""
+        file = handle.file
+        if handle.appends and may_be_outdated(file, self._files):
+            await self._catch_up(handle)
+        if file.draft is not None and file.draft.weight >= FILE_HELD_MAX:
+            await self._spill(file)
+        if self._held < HELD_MAX:
+            return
+        drafts = [(other, other.draft) for other in self._files.all() if other.draft is not None]
+        for other, _ in sorted(drafts, key=lambda pair: -pair[1].held):
+            self._held = sum(each.draft.held for each in self._files.all() if each.draft is not None)
+            if self._held < HELD_MAX // 2:
+                break
+            try:
+                await self._spill(other)
+            except StatusError:  # about that file alone, whose writer is going to hear of it
+                if other is file:
+                    raise
+
+    async def _spill(self, file: OpenFile) -> None:
+        if not file.users:
+            return
+        with self._files.using(file.object):
+            async with file.lock:
+                await self._reports.report(file)
+                if file.removed and file.draft is not None:
+                    await _store_removed(file, file.draft, file.size)
+
+    async def _write_back(self) -> None:
+        while True:
+            await trio.sleep(WRITE_BACK_S)
+            for file in self._files.all():
+                if file.draft is not None and file.dirty and not file.removed:
+                    with contextlib.suppress(*_FAILURES):  # the writes stay, and fsync or close says why
+                        await self._spill(file)
+
+    async def _keep_removed(self, replication: Replication) -> None:
+        """The collector knows nothing of files that are removed and still open."""
+        began = trio.current_time()
+        while True:
+            due = began + replication.grace_s() / _RENEWALS
+            await trio.sleep_until(min(due, trio.current_time() + WRITE_BACK_S))  # the grace may change
+            if trio.current_time() < due:
+                continue
+            began = trio.current_time()
+            for file in self._files.all():
+                if file.handles and file.draft is not None and replication.may_write():
+                    try:
+                        await self._renew_if_removed(file, replication.vault)
+                    except _FAILURES as error:
+                        log.warning(
+                            "object %x is open, and loses its contents if it is removed: %s", file.object, error
+                        )
+
+    async def _renew_if_removed(self, file: OpenFile, vault: Vault) -> None:
+        with self._files.using(file.object):
+            try:
+                await self.fetch(file, file.opener)
+            except StatusError as error:
+                self._raise_unless_removed(file, error)
+        if file.removed and file.draft is not None:
+            await renew(vault, file.draft.base.root)
+
+    # --- telling the attribute object -------------------------------------------------------------------------------
+
+    def tell_loss(self, file: OpenFile) -> None:
+        if file.replicated is not None and file.replicated.has_lost_writes:
+            file.replicated.has_lost_writes = False
+            raise StatusError(nfsstat3.NFS3ERR_REMOTE)
+        if file.removed and file.changes and file.object in self._files.gathering.spared:  # it was never created
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
+        if file.draft is None and (new.wrote or (new.size and not is_replicated(file))):
+            await self._local.commit(file, new, who, guard)
+            return
+        try:
+            await self._roots.commit(file, new, who, guard)
+        except StatusError as error:
+            self._raise_unless_removed(file, error)
+
+    def _raise_unless_removed(self, file: OpenFile, error: StatusError) -> None:
+        """What is open here lives on when it is removed elsewhere."""
+        if error.status not in GONE or not file.handles:
+            raise error
+        self._files.removed_elsewhere(file)
+
+    async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
+        """Commit at once.  Truncating to zero makes any file a replicated one."""
+        if is_replicated(file) or not new.size:
+            _require_size(new.size or 0)
+            async with file.lock:
+                if not file.removed:
+                    if granted:
+                        await self._reports.commit_granted(file, new, who)
+                    else:
+                        await self.commit(file, new, who, guard)
+                if not file.removed:
+                    file.settle(file.changes)
+                    self._kernel.truncated(file.object, new.size or 0)
+                    return
+                if file.draft is not None:
+                    await _store_removed(file, file.draft, new.size or 0)
+                    file.note_change(who, self._files.now_ns())
+                    return
+        await self._local.truncate(file, new, who, granted, guard)
+
+
+async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
+    """A file without a name has its root here alone."""
+    draft.begin_at(await draft.store(size))
+    file.attributes = file.known._replace(size=size, used=size)
+
+
+def _require_size(size: int) -> None:
+    if size > SIZE_MAX:
+        raise StatusError(nfsstat3.NFS3ERR_FBIG)
