@@ -10,9 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.counter import Load, Tell, measure
+from qunfs.bench.counter import Load, measure
 from qunfs.bench.measuring.document import Figures, significant
-from qunfs.bench.measuring.runs import Timing
+from qunfs.bench.measuring.runs import Tell, Timing
 from qunfs.bench.replicas import observed
 from qunfs.bench.system import temporary_replicas
 from qunfs.native import PURE

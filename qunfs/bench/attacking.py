@@ -17,12 +17,12 @@ from qunfs.adversary import attacks, malevolent, relentless
 from qunfs.adversary.malevolent_client import may_be_attacked
 from qunfs.bench.attack_table import WORKS
 from qunfs.bench.attacked_client import Task, Work
-from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.counter import configuration
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.bench.measuring.clients import Clients, client_processes
 from qunfs.bench.measuring.document import Figures, record, significant
 from qunfs.bench.measuring.latencies import summary
-from qunfs.bench.measuring.runs import Servers, Timing, loops
+from qunfs.bench.measuring.runs import Servers, Tell, Timing, loops, progress_of
 from qunfs.bench.replicas import observed
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.cluster import FILE_NAME, Cluster
@@ -138,9 +138,7 @@ class Battles:
         return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
 
     def _run(self, clients: Clients, attackers: Sequence[int], what: str) -> Figures:
-        def on_progress(done: int, at: float) -> None:
-            self._tell(f"{what}: {at:.1f} s, {done} done")
-
+        on_progress = progress_of(what, self._timing, self._tell)
         figures, together = loops(self._servers, clients, self._timing, on_progress, attackers)
         waits = [*together.latencies_ns, *(late for each in together.overdue_ns for late in each)]
         return {**figures, "latency_us": summary(waits)}

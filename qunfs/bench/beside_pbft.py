@@ -4,10 +4,10 @@ from dataclasses import replace
 
 from qunfs.bench import counter
 from qunfs.bench.baselines.pbft import runner as pbft
-from qunfs.bench.counter import Load, Tell
+from qunfs.bench.counter import Load
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.rounds import over_rounds, set_ratio
-from qunfs.bench.measuring.runs import Servers, Timing
+from qunfs.bench.measuring.rounds import Turn, in_rounds, set_ratio
+from qunfs.bench.measuring.runs import Servers, Tell, Timing
 from qunfs.bench.system import System
 
 
@@ -16,9 +16,8 @@ def in_turns(
 ) -> list[Figures]:
     """Our record, with ``share_of_pbft``, and the baseline's."""
     once = replace(timing, repeat=1)
-    rounds = []
-    for _ in range(timing.repeat):
-        ours, theirs = counter.measure(system, servers, load, once, tell), pbft.measure(group, load, once, tell)
-        set_ratio("share_of_pbft", ours["runs"][0], theirs)
-        rounds.append([ours, theirs])
-    return over_rounds(rounds)
+    turns: list[tuple[str, Turn]] = [
+        ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),
+        ("PBFT", lambda _: [pbft.measure(group, load, once, tell)]),
+    ]
+    return in_rounds(timing.repeat, turns, tell, lambda both: set_ratio("share_of_pbft", both[0]["runs"][0], both[1]))

@@ -11,7 +11,7 @@ from qunfs.bench import contention, counter, mounted, service
 from qunfs.bench.baselines.pbft import runner as pbft
 from qunfs.bench.counter import Load
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.runs import ATTEMPTS, Servers, Timing
+from qunfs.bench.measuring.runs import ATTEMPTS, Servers, Tell, Timing
 from qunfs.bench.replicas import observed
 from qunfs.bench.system import System, mount, temporary_replicas
 from qunfs.host.fuse_checks import require_fuse
@@ -20,8 +20,6 @@ CONTENTION_FAULTS: Final = 1
 """Where the paper has its Table 2."""
 
 _ALL_CONTENDING: Final = range(contention.CONTENDING_MAX + 1)
-
-Tell = Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from qunfs.bench.counter import MODULE, Tell, configuration
+from qunfs.bench.counter import MODULE, configuration
 from qunfs.bench.counter_client import FIRST_COUNTER, Task
 from qunfs.bench.measuring.clients import client_processes
 from qunfs.bench.measuring.document import Figures, medians, record
 from qunfs.bench.measuring.latencies import summary
-from qunfs.bench.measuring.runs import Servers, Timing, combined, loops, undisturbed
+from qunfs.bench.measuring.runs import Servers, Tell, Timing, combined, loops, undisturbed
 from qunfs.bench.system import System
 
 CLIENTS: Final = 5

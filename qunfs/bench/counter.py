@@ -9,7 +9,7 @@ import msgpack
 from qunfs.bench.counter_client import FIRST_COUNTER, Task, fetch_of
 from qunfs.bench.measuring.clients import Together, client_processes
 from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.runs import Servers, Timing, loops, undisturbed
+from qunfs.bench.measuring.runs import Servers, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.replicas import Replicas
 from qunfs.bench.system import System
 from qunfs.protocol.model.errors import LocalError
@@ -17,8 +17,6 @@ from qunfs.protocol.model.errors import LocalError
 MODULE: Final = "qunfs.bench.counter_client"
 LOOPS_PER_PROCESS: Final = 32
 """More loops than this go to further processes: one that is always busy measures itself."""
-
-Tell = Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,22 +113,15 @@ def measure(
     ``tasks``: what the client processes are told, where the load's module is not the counters'.
     """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
+    tasks, counters = tasks or [asdict(task) for task in tasks_of(system, load)], counters_of(load, system.cluster.n)
     tell(f"{what}: starting")
-    runs: list[Figures] = []
-    tasks = tasks or [asdict(task) for task in tasks_of(system, load)]
     with client_processes(load.module, tasks, system.scratch) as clients:
 
-        def once() -> Figures:
-            where, whole = f"{what}, run {len(runs) + 1} of {timing.repeat}", timing.warm_up_s + timing.seconds
-
-            def on_progress(done: int, at: float) -> None:
-                tell(f"{where}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
-
-            counters = counters_of(load, system.cluster.n)
+        def once(number: int) -> Figures:
+            on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
             return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
 
-        while len(runs) < timing.repeat:
-            runs.append(undisturbed(once, timing.attempts, tell))
+        runs = repeated(once, timing.repeat, timing.attempts, tell)
     made = configuration(
         system, load.workload, operation=load.operation, variant=load.variant,
         clients=load.clients, processes=load.process_count,

@@ -7,13 +7,13 @@ from dataclasses import asdict
 from functools import partial
 from typing import Final
 
-from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.counter import configuration
 from qunfs.bench.creates_client import Task
 from qunfs.bench.measuring.clients import client_processes
 from qunfs.bench.measuring.document import Figures, per, record
 from qunfs.bench.measuring.processor import cpu_s
-from qunfs.bench.measuring.rounds import over_rounds, set_ratio
-from qunfs.bench.measuring.runs import Servers, Timing, look, loops, undisturbed
+from qunfs.bench.measuring.rounds import blamed_on, in_rounds, set_ratio
+from qunfs.bench.measuring.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.mounted import NOT_COUNTED, fsync_directory, mounted_with, traffic
 from qunfs.bench.system import System
 from qunfs.protocol.model.errors import LocalError
@@ -33,20 +33,15 @@ class Creates:
     def in_turns(self, variants: Mapping[str, str], counts: Sequence[int]) -> list[Figures]:
         """A record for each number of clients, with each variant's mount options and direct.  Raises LocalError."""
         ways = {**variants, DIRECT: None}
-        try:
-            rounds = [
-                [one for variant, options in ways.items() for one in self._turns(variant, options, counts, number)]
-                for number in range(1, self._timing.repeat + 1)
-            ]
-            self._check()
-        except OSError as error:
-            raise LocalError(f"{error.filename or self._system.mountpoint}: {error.strerror}") from error
-        return over_rounds(rounds)
+        turns = [(variant, partial(self._turn, variant, options, counts)) for variant, options in ways.items()]
+        records = in_rounds(self._timing.repeat, turns, self._step)
+        self._check()
+        return records
 
-    def _turns(self, variant: str, options: str | None, counts: Sequence[int], number: int) -> list[Figures]:
+    def _turn(self, variant: str, options: str | None, counts: Sequence[int], _round: int) -> list[Figures]:
         records: list[Figures] = []
         for count in counts:
-            self._step(f"{variant}, creates by {count}, round {number} of {self._timing.repeat}")
+            self._step(f"{variant}, creates by {count}")
             once = partial(self._direct, count) if options is None else partial(self._mounted, count, options)
             run = undisturbed(once, self._timing.attempts, self._tell)
             set_ratio("speedup", run, records[0] if records else run)
@@ -73,9 +68,7 @@ class Creates:
         return {**figures, **costs, **NOT_COUNTED}
 
     def _run(self, name: str, tasks: Sequence[Task], serving: Sequence[int] = ()) -> Figures:
-        def on_progress(done: int, at: float) -> None:
-            self._tell(f"{at:.1f} s, {done} created")
-
+        on_progress = progress_of("creates", self._timing, self._tell)
         with client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch) as clients:
             figures, ended = loops(self._servers, clients, self._timing, on_progress, serving)
         self._created[name] = ended.done
@@ -83,7 +76,7 @@ class Creates:
 
     def _check(self) -> None:
         self._step("counting the names through a new mount")
-        with mounted_with(self._system, ""):
+        with blamed_on("the final check"), mounted_with(self._system, ""):
             for name, created in self._created.items():
                 listed = len(os.listdir(self._system.mountpoint / name))
                 if listed != created:

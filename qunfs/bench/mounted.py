@@ -11,9 +11,9 @@ from typing import Any, Final
 
 from qunfs.bench import passthrough, postmark, postmark_trace
 from qunfs.bench.counter import configuration
-from qunfs.bench.measuring.document import Figures, per, record
+from qunfs.bench.measuring.document import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.measuring.processor import cpu_s, rss_bytes
-from qunfs.bench.measuring.runs import Look, Servers, Window, look, undisturbed
+from qunfs.bench.measuring.runs import Look, Servers, Tell, Window, look, repeated
 from qunfs.bench.postmark import Phase, Progress, Result
 from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount
 from qunfs.host import mounts
@@ -102,7 +102,7 @@ def measure(
     repeat: int,
     attempts: int,
     watch: Watch,
-    tell: Callable[[str], object],
+    tell: Tell,
     servers: Servers | None = None,
     clients: Callable[[], Sequence[int]] = tuple,
 ) -> Figures:
@@ -112,17 +112,15 @@ def measure(
     """
     files, transactions = size
     expected = postmark_trace.counts(files, transactions)
-    runs: list[Figures] = []
 
-    def once() -> Figures:
+    def once(_number: int) -> Figures:
         os.sync()  # or what others wrote before goes to the disk meanwhile
         meter = _Meter(servers or NoServers(), clients(), watch)
         result = postmark.run(directory, scratch, files, transactions, meter)
         check(result, expected)
         return {**meter.figures(result), **as_fields(result)}
 
-    while len(runs) < repeat:
-        runs.append(undisturbed(once, attempts, tell))
+    runs = repeated(once, repeat, attempts, tell)
     one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)
     return {**one, "files": files, "transactions": transactions}
 
@@ -139,8 +137,7 @@ def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: A
 
 def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:
     """The record of a directory that no replica knows of."""
-    levels = dict.fromkeys(("b", "t", "n", "q"))
-    made = {"workload": "postmark", "operation": "transaction", "variant": variant, **levels, "durability": None}
+    made = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
     run_in = directory / "run"
     run_in.mkdir()
     try:

@@ -3,13 +3,14 @@
 A machine that others share changes its speed from minute to minute, so that shares are taken within each turn.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from qunfs.bench import mounted
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.rounds import over_rounds
-from qunfs.bench.measuring.runs import Servers
+from qunfs.bench.measuring.rounds import Turn, in_rounds, set_ratio
+from qunfs.bench.measuring.runs import Servers, Tell
 from qunfs.bench.system import System, remount
 
 NOCTO: Final = "fuse, nocto"
@@ -21,7 +22,7 @@ def in_turns(
     variants: dict[str, str],
     timeout_s: float,
     repeat: int,
-    step: Callable[[str], object],
+    step: Tell,
     **given: Any,
 ) -> list[Figures]:
     """The records of a system mounted with each variant's options, of a passthrough and of a directory.
@@ -31,27 +32,26 @@ def in_turns(
     below, top = system.scratch / "below", system.scratch / "passthrough"
     below.mkdir()
     top.mkdir()
-    turns: list[list[Figures]] = []
-    for number in range(1, repeat + 1):
-        of = f", {number} of {repeat}" if repeat > 1 else ""
-        ours: list[Figures] = []
-        for variant, options in variants.items():
-            remount(system, options)
-            step(f"b={system.cluster.b}: PostMark on the mount{variant.removeprefix('fuse')}{of}")
-            ours.append(mounted.on_mount(system, servers, variant=variant, repeat=1, **given))
-        step(f"PostMark on a plain pyfuse3 passthrough{of}")
+
+    def on_mount(variant: str, _round: int) -> list[Figures]:
+        remount(system, variants[variant])
+        return [mounted.on_mount(system, servers, variant=variant, repeat=1, **given)]
+
+    def on_passthrough(_round: int) -> list[Figures]:
         with mounted.passed_through(below, top, timeout_s) as pid:
-            passed = mounted.on_directory(top, system.scratch, "passthrough", [pid], repeat=1, **given)
-        step(f"PostMark on the directory underneath{of}")
-        others = [passed, mounted.on_directory(below, system.scratch, "directory", repeat=1, **given)]
-        turns.append(_with_shares(ours, others))
-    return over_rounds(turns)
+            return [mounted.on_directory(top, system.scratch, "passthrough", [pid], repeat=1, **given)]
+
+    turns: list[tuple[str, Turn]] = [
+        *((f"b={system.cluster.b}, {variant}", partial(on_mount, variant)) for variant in variants),
+        ("passthrough", on_passthrough),
+        ("directory", lambda _: [mounted.on_directory(below, system.scratch, "directory", repeat=1, **given)]),
+    ]
+    return in_rounds(repeat, turns, lambda what: step(f"PostMark: {what}"), _set_shares)
 
 
-def _with_shares(ours: Sequence[Figures], others: Sequence[Figures]) -> list[Figures]:
-    """What a mount does of what the others do, in one turn."""
-    for other in others:
-        for one in ours:
-            one["runs"][0][f"share_of_{other['variant']}"] = round(one["ops_per_s"] / other["ops_per_s"], 4)
-        other["runs"][0]["share_of_this"] = round(ours[0]["ops_per_s"] / other["ops_per_s"], 4)
-    return [*ours, *others]
+def _set_shares(records: Sequence[Figures]) -> None:
+    """What each mount does of what the two yardsticks do."""
+    for yardstick in records[-2:]:
+        for one in records[:-2]:
+            set_ratio(f"share_of_{yardstick['variant']}", one["runs"][0], yardstick)
+        yardstick["runs"][0]["share_of_this"] = records[0]["runs"][0][f"share_of_{yardstick['variant']}"]

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from qunfs.bench.counter import Load, Tell, measure, tasks_of
+from qunfs.bench.counter import Load, measure, tasks_of
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.runs import Servers, Timing
+from qunfs.bench.measuring.runs import Servers, Tell, Timing
 from qunfs.bench.register_client import Task, measured_variants
 from qunfs.bench.system import System
 

@@ -4,7 +4,7 @@ A directory of a million names is not made by a million operations: its rows are
 while it is stopped, the same at all of them.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from itertools import islice
 from pathlib import Path
@@ -15,7 +15,7 @@ from qunfs.bench.counter import Load, configuration
 from qunfs.bench.directory_growth import OLD
 from qunfs.bench.measuring.clients import single_run
 from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.runs import Servers, Timing
+from qunfs.bench.measuring.runs import Servers, Tell, Timing
 from qunfs.bench.service import MODULE, medians_of_parts, runs_of, task_of
 from qunfs.bench.system import System
 from qunfs.host import processes
@@ -34,8 +34,6 @@ from qunfs.server.lmdb_rows import LmdbRows
 BATCH_ROWS: Final = 50_000
 NAMED: Final = (1 << 61) + 12345
 """What all names that were there before are bound to; nobody asks for it."""
-
-Tell = Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,21 +1,19 @@
 """Benchmarks of MetadataService, seen from the side that starts them (paper section 4.4)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Any, Final
+from typing import Final
 
 from qunfs.bench import postmark_trace
 from qunfs.bench.counter import configuration
 from qunfs.bench.measuring.clients import single_run
 from qunfs.bench.measuring.document import Figures, medians, record
-from qunfs.bench.measuring.runs import undisturbed
+from qunfs.bench.measuring.runs import Tell, repeated
 from qunfs.bench.metered_service import Task
 from qunfs.bench.system import System
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.service_client"
-
-Tell = Callable[[str], object]
 
 
 def nfs(system: System, count: int, repeat: int, attempts: int, tell: Tell) -> Figures:
@@ -48,18 +46,14 @@ def task_of(system: System, work: str, **numbers: int) -> Task:
 
 def runs_of(system: System, task: Task, repeat: int, attempts: int, tell: Tell) -> list[Figures]:
     """So many runs, each by a client process of its own."""
-    runs: list[Figures] = []
 
-    def once() -> Figures:
+    def once(number: int) -> Figures:
         def on_step(text: str) -> None:
-            tell(f"b={system.cluster.b}, run {len(runs) + 1} of {repeat}: {text or 'starting'}")
+            tell(f"b={system.cluster.b}, run {number} of {repeat}: {text or 'starting'}")
 
-        result: Any = single_run(MODULE, asdict(task), system.scratch, on_step)
-        return dict(result)
+        return dict(single_run(MODULE, asdict(task), system.scratch, on_step))
 
-    while len(runs) < repeat:
-        runs.append(undisturbed(once, attempts, tell))
-    return runs
+    return repeated(once, repeat, attempts, tell)
 
 
 def medians_of_parts(runs: Sequence[Sequence[Figures]]) -> list[Figures]:

@@ -5,7 +5,7 @@ fetch the version.  Inline repair: a client has had increments accepted by too f
 increment completes each.  Both are compared with the increment after that, histories being read first each time.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -13,7 +13,7 @@ from qunfs.bench.counter import configuration
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.bench.measuring.clients import client_processes, single_run
 from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.runs import Timing
+from qunfs.bench.measuring.runs import Tell, Timing
 from qunfs.bench.service import medians_of_parts
 from qunfs.bench.sync_client import CUT_OFF, Task
 from qunfs.bench.system import System
@@ -23,8 +23,6 @@ from qunfs.protocol.model.errors import LocalError
 MODULE: Final = "qunfs.bench.sync_client"
 LATE: Final = 1
 """The replica that is down meanwhile; the counters' preferred quorum begins with replica 0."""
-
-Tell = Callable[[str], object]
 
 
 def measure(system: System, variant: str, count: int, timing: Timing, tell: Tell) -> Figures:

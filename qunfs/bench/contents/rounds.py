@@ -3,7 +3,8 @@
 import contextlib
 import shutil
 import tempfile
-from collections.abc import Callable, Collection
+from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +12,8 @@ from qunfs.bench.contents import large, room, small, writing
 from qunfs.bench.contents.files import MIB
 from qunfs.bench.contents.stage import Plan, Stage
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.rounds import over_rounds
+from qunfs.bench.measuring.rounds import in_rounds
+from qunfs.bench.measuring.runs import Tell
 from qunfs.bench.system import temporary_directory
 from qunfs.protocol.model.errors import LocalError
 
@@ -29,8 +31,6 @@ _SPARE_MIB: Final = 512
 """For replicas, and for what block servers leave free."""
 _SMALL_FILES_PER_MIB: Final = 100
 _SMALL_WRITES_PER_MIB: Final = 20
-
-Tell = Callable[[str], object]
 
 
 def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
@@ -58,14 +58,11 @@ def measure(
 ) -> list[Figures]:
     """Records in pairs, each baseline second.  Memory is measured once, on a mount that has done nothing else."""
 
-    def one_round(number: int, label: str, names: list[str]) -> list[Figures]:
+    def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
-            stage = Stage(plan, number, directory, stack, lambda text: step(f"{label}: {text}"), progress)
-            try:
-                return [one for name in names for one in PARTS[name](stage)]
-            except OSError as error:
-                raise LocalError(f"{label} failed: {error}") from error
+            stage = Stage(plan, number, directory, stack, step, progress)
+            return [one for name in names for one in PARTS[name](stage)]
 
     repeated = [name for name in PARTS if name in parts and name != "memory"]
-    records = over_rounds([one_round(n, f"round {n} of {repeat}", repeated) for n in range(1, repeat + 1)])
-    return records + (one_round(1, "memory", ["memory"]) if "memory" in parts else [])
+    records = in_rounds(repeat, [(", ".join(repeated), partial(turn, repeated))], step) if repeated else []
+    return records + (in_rounds(1, [("memory", partial(turn, ["memory"]))], step) if "memory" in parts else [])

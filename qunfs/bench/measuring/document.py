@@ -41,6 +41,8 @@ CONFIGURATION: Final[Mapping[str, str]] = {
     "durability": "async or sync",
 }
 """Names and meanings of what says what a record is of."""
+WITHOUT_SERVERS: Final = dict.fromkeys(("b", "t", "n", "q", "durability"))
+"""In the configuration of a yardstick."""
 
 MEASURED: Final[Mapping[str, str]] = {
     "seconds": "length of the measured window, warm-up excluded",

@@ -1,8 +1,46 @@
 """Configurations that take turns.  A shared machine changes its speed, so ratios are taken within each round."""
 
-from collections.abc import Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
 
 from qunfs.bench.measuring.document import Figures, record, significant
+from qunfs.bench.measuring.runs import Tell
+from qunfs.protocol.model.errors import LocalError
+
+Turn = Callable[[int], Sequence[Figures]]
+"""What a contestant does in the round of a number, from 1: the same records each time, each of one run."""
+
+
+def in_rounds(
+    repeat: int,
+    turns: Sequence[tuple[str, Turn]],
+    step: Tell,
+    set_ratios: Callable[[Sequence[Figures]], object] = lambda _: None,
+) -> list[Figures]:
+    """Have named contestants take their turns, round after round; their records over all rounds.
+
+    ``set_ratios`` is given the records of each round.  Raises LocalError that names the turn which failed.
+    """
+    rounds = []
+    for number in range(1, repeat + 1):
+        records: list[Figures] = []
+        for name, turn in turns:
+            what = f"{name}, round {number} of {repeat}"
+            step(what)
+            with blamed_on(what):
+                records += turn(number)
+        set_ratios(records)
+        rounds.append(records)
+    return over_rounds(rounds)
+
+
+@contextlib.contextmanager
+def blamed_on(what: str) -> Iterator[None]:
+    """Errors of the block become a LocalError that says what was going on."""
+    try:
+        yield
+    except (LocalError, OSError) as error:
+        raise LocalError(f"{what}: {error}") from error
 
 
 def set_ratio(name: str, run: Figures, yardstick: Figures) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Protocol
 
 from qunfs.bench.measuring.clients import Clients, Progress, Together
@@ -17,6 +18,9 @@ SHORTEST_S: Final = 0.001
 """The output of a tiny PostMark comes in one piece: its phases have no length that could be seen."""
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
+
+Tell = Callable[[str], object]
+"""Takes a line on what goes on."""
 
 
 class Servers(Protocol):
@@ -146,7 +150,13 @@ def loops(
     return figures, ended
 
 
-def undisturbed(once: Callable[[], Figures], attempts: int, tell: Callable[[str], object]) -> Figures:
+def progress_of(what: str, timing: Timing, tell: Tell) -> Progress:
+    """Tells how far a run of :func:`loops` is."""
+    whole = timing.warm_up_s + timing.seconds
+    return lambda done, at: tell(f"{what}: {min(at, whole):.1f} of {whole:.1f} s, {done} done")
+
+
+def undisturbed(once: Callable[[], Figures], attempts: int, tell: Tell) -> Figures:
     """A run that others did not disturb, or the least disturbed of so many."""
     best: Figures | None = None
     for attempt in range(attempts):
@@ -159,6 +169,11 @@ def undisturbed(once: Callable[[], Figures], attempts: int, tell: Callable[[str]
             tell(f"others used {run['foreign_cpu']:.0%} of the processors; once more")
     assert best is not None
     return best
+
+
+def repeated(once: Callable[[int], Figures], repeat: int, attempts: int, tell: Tell) -> list[Figures]:
+    """So many runs, each :func:`undisturbed`; ``once`` is given the run's number, from 1."""
+    return [undisturbed(partial(once, number), attempts, tell) for number in range(1, repeat + 1)]
 
 
 def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: int) -> Figures:

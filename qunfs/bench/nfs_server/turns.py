@@ -1,28 +1,26 @@
 """Rounds in which each contestant is started anew and does every operation with every number of clients."""
 
-import contextlib
 import itertools
 import os
 import secrets
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.counter import configuration
 from qunfs.bench.measuring.clients import Clients, client_processes
-from qunfs.bench.measuring.document import Figures, per, record
+from qunfs.bench.measuring.document import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.measuring.processor import cpu_s
-from qunfs.bench.measuring.rounds import over_rounds, set_ratio
-from qunfs.bench.measuring.runs import Servers, Timing, look, loops, undisturbed
+from qunfs.bench.measuring.rounds import blamed_on, in_rounds, set_ratio
+from qunfs.bench.measuring.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.mounted import NOT_COUNTED, NoServers, mounted_with, traffic
 from qunfs.bench.nfs_server import contestants
 from qunfs.bench.nfs_server.client import Job, opened
 from qunfs.bench.nfs_server.contestants import Serving
 from qunfs.bench.nfs_server.workloads import Directory, check
 from qunfs.bench.system import System
-from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.nfs_server.client"
 GANESHA: Final = "ganesha"
@@ -51,30 +49,26 @@ class Comparison:
         tasks = [{"number": number} for number in range(max(counts))]
         with client_processes(MODULE, tasks, self._system.scratch) as clients:
             groups = {count: clients.first(count) for count in counts}
-            rounds = [
-                self._records({variant: self._turn(variant, groups, number) for variant in variants}, min(counts))
-                for number in range(1, self._timing.repeat + 1)
-            ]
+            turns = [(variant, partial(self._turn, variant, groups)) for variant in variants]
+            records = in_rounds(self._timing.repeat, turns, self._step, _set_shares)
         self._check()
-        return over_rounds(rounds)
+        return sorted(records, key=lambda one: (OPERATIONS.index(one["operation"]), counts.index(one["clients"])))
 
-    def _turn(self, variant: str, groups: Mapping[int, Clients], number: int) -> Runs:
+    def _turn(self, variant: str, groups: Mapping[int, Clients], number: int) -> list[Figures]:
         runs: Runs = {}
         home = f"{variant}-{number}"
-        with (
-            _blamed_on(variant),
-            VARIANTS[variant](self._system) as serving,
-            opened(serving.address, serving.top) as at,
-        ):
+        with VARIANTS[variant](self._system) as serving, opened(serving.address, serving.top) as at:
             at.mkdir(home)
             at.enter(home)
             for name in range(SETTLING_UPDATES):
                 at.create(str(name), b"")
             for operation, count in itertools.product(OPERATIONS, groups):
-                self._step(f"{variant}, {operation} by {count}, round {number} of {self._timing.repeat}")
+                self._step(f"{variant}, {operation} by {count}")
                 once = partial(self._run, variant, serving, at, home, operation, groups[count])
                 runs[operation, count] = undisturbed(once, self._timing.attempts, self._tell)
-        return runs
+        for (operation, _), run in runs.items():
+            set_ratio("speedup", run, runs[operation, min(groups)])
+        return [self._record(variant, operation, count, run) for (operation, count), run in runs.items()]
 
     def _run(
         self, variant: str, serving: Serving, at: Directory, home: str, operation: str, clients: Clients
@@ -88,8 +82,9 @@ class Comparison:
         if operation == "transaction":
             os.sync()  # or its stable writes would wait for what others wrote before
 
+        on_progress = progress_of(operation, self._timing, self._tell)
         before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving.pids))
-        figures, ended = loops(servers, clients, self._timing, self._on_progress, serving.pids)
+        figures, ended = loops(servers, clients, self._timing, on_progress, serving.pids)
         totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
         totals["serving_cpu_us"] = (sum(map(cpu_s, serving.pids)) - before_s) * 1e6
 
@@ -100,35 +95,21 @@ class Comparison:
         grouped = per(sum(one["updates"] for one in left), totals["round_trips"]) or None
         return {**figures, **costs, **NOT_COUNTED, "updates_per_round_trip": grouped}
 
-    def _on_progress(self, done: int, at: float) -> None:
-        self._tell(f"{at:.1f} s, {done} done")
-
-    def _records(self, turns: Mapping[str, Runs], fewest: int) -> list[Figures]:
-        """Those of one round, with the ratios within it."""
-        records = []
-        for (operation, count), variant in itertools.product(turns["nfs"], turns):
-            run = turns[variant][operation, count]
-            set_ratio("speedup", run, turns[variant][operation, fewest])
-            if variant == "nfs":
-                for other in sorted(turns.keys() - {variant}):
-                    set_ratio(f"share_of_{other}", run, turns[other][operation, count])
-            load = {"clients": count, "processes": count, "files": self._files if operation == "transaction" else None}
-            made = configuration(self._system, "nfs-server", operation=operation, variant=variant, **load)
-            if variant == GANESHA:
-                made |= dict.fromkeys(("b", "t", "n", "q", "durability"))
-            records.append(record(made, [run]))
-        return records
+    def _record(self, variant: str, operation: str, count: int, run: Figures) -> Figures:
+        load = {"clients": count, "processes": count, "files": self._files if operation == "transaction" else None}
+        made = configuration(self._system, "nfs-server", operation=operation, variant=variant, **load)
+        return record(made | WITHOUT_SERVERS if variant == GANESHA else made, [run])
 
     def _check(self) -> None:
         self._step("checking names and contents")
-        with _blamed_on("the final check"), mounted_with(self._system, ""):
+        with blamed_on("the final check"), mounted_with(self._system, ""):
             for directory, sizes in self._expected.items():
                 check(directory, sizes)
 
 
-@contextlib.contextmanager
-def _blamed_on(what: str) -> Iterator[None]:
-    try:
-        yield
-    except (LocalError, OSError) as error:
-        raise LocalError(f"{what}: {error}") from error
+def _set_shares(records: Sequence[Figures]) -> None:
+    """Our NFS server beside each of the others, under the same load."""
+    ours = {(one["operation"], one["clients"]): one["runs"][0] for one in records if one["variant"] == "nfs"}
+    for other in records:
+        if other["variant"] != "nfs":
+            set_ratio(f"share_of_{other['variant']}", ours[other["operation"], other["clients"]], other)

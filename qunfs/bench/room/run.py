@@ -5,10 +5,10 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.counter import configuration
 from qunfs.bench.measuring.document import Figures, record, significant
 from qunfs.bench.measuring.processor import PAGE_BYTES, rss_bytes
-from qunfs.bench.measuring.runs import Window, look
+from qunfs.bench.measuring.runs import Tell, Window, look
 from qunfs.bench.mounted import NOT_COUNTED, traffic
 from qunfs.bench.replicas import Replicas
 from qunfs.bench.room.files import LOOPS, Files

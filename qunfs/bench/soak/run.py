@@ -4,10 +4,10 @@ import time
 from array import array
 from typing import Final
 
-from qunfs.bench.counter import Tell, configuration
+from qunfs.bench.counter import configuration
 from qunfs.bench.measuring.document import Figures, record
 from qunfs.bench.measuring.processor import cpu_s, rss_bytes
-from qunfs.bench.measuring.runs import Look, Servers, Window, look
+from qunfs.bench.measuring.runs import Look, Servers, Tell, Window, look
 from qunfs.bench.mounted import NOT_COUNTED, traffic
 from qunfs.bench.soak.churn import Churn
 from qunfs.bench.soak.drift import PARTS, drift

@@ -15,16 +15,23 @@ from pathlib import Path
 from statistics import fmean, geometric_mean
 from typing import Final
 
-from qunfs.bench.counter import Tell, configuration
-from qunfs.bench.measuring.document import FOREIGN_MAX, PERCENTILE_FIELDS, Figures, per, record, significant
+from qunfs.bench.counter import configuration
+from qunfs.bench.measuring.document import (
+    FOREIGN_MAX,
+    PERCENTILE_FIELDS,
+    WITHOUT_SERVERS,
+    Figures,
+    per,
+    record,
+    significant,
+)
 from qunfs.bench.measuring.processor import cpu_s, rss_bytes
-from qunfs.bench.measuring.rounds import set_ratio
-from qunfs.bench.measuring.runs import Servers, Window, combined, look, undisturbed
+from qunfs.bench.measuring.rounds import in_rounds, set_ratio
+from qunfs.bench.measuring.runs import Servers, Tell, Window, combined, look, undisturbed
 from qunfs.bench.mounted import NOT_COUNTED, NoServers, fsync_directory, mounted_with, passed_through, traffic
 from qunfs.bench.service import medians_of_parts
 from qunfs.bench.system import System
 from qunfs.bench.work.steps import Job, Step
-from qunfs.protocol.model.errors import LocalError
 
 _WHAT: Final = {"operation": "all steps", "clients": 1, "processes": 1}
 _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS), "projected_ops_per_s": None}
@@ -65,7 +72,7 @@ def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
         with passed_through(below, top, timeout_s) as pid:
             yield [pid]
 
-    made = {"workload": "work", **_WHAT, **dict.fromkeys(("b", "t", "n", "q", "durability"))}
+    made = {"workload": "work", **_WHAT, **WITHOUT_SERVERS}
     return [
         Place({**made, "variant": "passthrough"}, top, NoServers(), passthrough),
         Place({**made, "variant": "directory"}, below, NoServers(), lambda: contextlib.nullcontext(())),
@@ -79,27 +86,21 @@ def name_of(one: Mapping[str, object]) -> str:
 
 def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
     """A record for each place, with a part for each step.  Raises LocalError when a step fails or does wrong."""
-    rounds = []
-    for number in range(1, repeat + 1):
-        runs = []
-        for place in places:
-            what = f"{name_of(place.configuration)}, round {number} of {repeat}"
-            step(what)
-            try:
-                runs.append(undisturbed(partial(_turn, job, place, what, tell), attempts, tell))
-            except (LocalError, OSError) as error:
-                raise LocalError(f"{what}: {error}") from error
-        set_shares([place.configuration for place in places], runs)
-        rounds.append(runs)
-    made = []
-    for place, turns in zip(places, zip(*rounds, strict=True), strict=True):
-        parts = medians_of_parts([run["parts"] for run in turns])
-        made.append(record(place.configuration, turns, entries=job.entries, seed=job.seed, parts=parts))
-    return made
+
+    def turn(place: Place, _round: int) -> list[Figures]:
+        run = undisturbed(partial(_all_steps, job, place, tell), attempts, tell)
+        return [record(place.configuration, [run], entries=job.entries, seed=job.seed)]
+
+    def set_ratios(records: Sequence[Figures]) -> None:
+        set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
+
+    turns = [(name_of(place.configuration), partial(turn, place)) for place in places]
+    records = in_rounds(repeat, turns, step, set_ratios)
+    return [{**one, "parts": medians_of_parts([run["parts"] for run in one["runs"]])} for one in records]
 
 
-def _turn(job: Job, place: Place, what: str, tell: Tell) -> Figures:
-    top = place.root / "work"
+def _all_steps(job: Job, place: Place, tell: Tell) -> Figures:
+    top, what = place.root / "work", name_of(place.configuration)
     parts = []
 
     def run_steps(serving: Sequence[int], *, cold: bool) -> None:

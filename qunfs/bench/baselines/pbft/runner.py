@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -15,7 +15,7 @@ from qunfs.bench.counter import Load, checked
 from qunfs.bench.counter_client import FIRST_COUNTER
 from qunfs.bench.measuring.clients import client_processes
 from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.runs import Timing, loops, undisturbed
+from qunfs.bench.measuring.runs import Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.measuring.servers import Counters
 from qunfs.bench.replicas import Replicas, observed
 from qunfs.bench.system import System, temporary_directory
@@ -27,8 +27,6 @@ CLIENT: Final = "qunfs.bench.baselines.pbft.loops"
 LABEL: Final = "failure-free"
 """In every record: this baseline is no more than the normal case."""
 MEET_SECONDS_MAX: Final = 60.0
-
-Tell = Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,19 +96,15 @@ def measure(group: Group, load: Load, timing: Timing, tell: Tell) -> Figures:
     """The record of one load on a group that runs; ``tell`` is told how far it is."""
     what = f"PBFT, f={group.system.cluster.t}, {load.clients} clients, {load.operation}"
     tell(f"{what}: starting")
-    runs: list[Figures] = []
     with client_processes(CLIENT, [asdict(task) for task in _tasks(group, load)], group.system.scratch) as clients:
 
-        def on_progress(done: int, at: float) -> None:
-            tell(f"{what}, run {len(runs) + 1}: {at:.1f} s, {done} done")
-
-        def once() -> Figures:
+        def once(number: int) -> Figures:
+            on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
             before = group.ask()
             figures = checked(group.replicas, load, _counters(load), lambda: loops(group, clients, timing, on_progress))
             return {**figures, **_agreement(before, group.ask())}
 
-        while len(runs) < timing.repeat:
-            runs.append(undisturbed(once, timing.attempts, tell))
+        runs = repeated(once, timing.repeat, timing.attempts, tell)
     return record(_configuration(group, load), runs, label=LABEL, tuning=asdict(group.tuning))
 
 
