@@ -5,8 +5,8 @@ Each loop has a counter of its own, or shares it with others.
 
 import os
 import sys
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from typing import Any, Final
@@ -14,7 +14,6 @@ from typing import Any, Final
 import trio
 
 from qunfs import cluster
-from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
@@ -49,10 +48,9 @@ async def run(fields: dict[str, Any]) -> None:
     task = Task(**fields)
     loaded = cluster.load(Path(task.cluster))
     async with open_client(loaded, task.client, REGISTRY) as core:
-        loops = [_loop(core, counter, task) for counter in task.counters]
+        loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for counter in task.counters]
         await _prepare(core, task)  # which says what is wrong before anything is measured
-        garbage_collection.collect_rarely()
-        await closed_loop.serve(loops, core.statistics, lambda: core.waiting(0.0))
+        await closed_loop.serve_through(core, loops)
 
 
 async def _prepare(core: QuClient, task: Task) -> None:
@@ -84,14 +82,17 @@ def _call(operation: str, counter: int) -> Call:
     return Call(f"counter.{operation}", ((counter, COUNTER_TYPE),), pack(None), credentials, home=counter)
 
 
-def _loop(core: QuClient, counter: int, task: Task) -> Callable[[], Awaitable[object]]:
-    call = _call(task.operation, counter)
-    if task.operation == "fetch":
+def loop_of(
+    core: QuClient, counter: int, operation: str, spread: int = 1, uncached: bool = False
+) -> closed_loop.Operation:
+    """What a loop does each time; the arguments are those of :class:`Task`."""
+    call = _call(operation, counter)
+    if operation == "fetch":
         return lambda: core.query(call)
-    if task.spread > 1:
-        turn = cycle([_call(task.operation, counter + i) for i in range(task.spread)])
+    if spread > 1:
+        turn = cycle([_call(operation, counter + i) for i in range(spread)])
         return lambda: core.update(next(turn))
-    if not task.uncached:
+    if not uncached:
         return lambda: core.update(call)
 
     async def afresh() -> None:
@@ -106,10 +107,7 @@ def forget(core: QuClient, obj: int) -> None:
     core._client._context.cache._objects.pop(obj, None)
 
 
-def main() -> int:
-    """Be a client process."""
-    return closed_loop.main(run)
-
+main = partial(closed_loop.main, run)
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -38,10 +38,10 @@ class Creates:
         self._check()
         return records
 
-    def _turn(self, variant: str, options: str | None, counts: Sequence[int], _round: int) -> list[Figures]:
+    def _turn(self, variant: str, options: str | None, counts: Sequence[int], number: int) -> list[Figures]:
         records: list[Figures] = []
         for count in counts:
-            self._step(f"{variant}, creates by {count}")
+            self._step(f"{variant}, creates by {count}, round {number} of {self._timing.repeat}")
             once = partial(self._direct, count) if options is None else partial(self._mounted, count, options)
             run = undisturbed(once, self._timing.attempts, self._tell)
             set_ratio("speedup", run, records[0] if records else run)

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from qunfs import cluster
-from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.bench.metered_service import sound
 from qunfs.driver.client import open_client
@@ -64,8 +63,7 @@ async def _at_the_service(task: Task) -> None:
             made = await service.create(who, home.obj, b"%d" % next(numbers), createmode3.GUARDED, sattr3(mode=0o644))
             sound(made.status, "CREATE")
 
-        garbage_collection.collect_rarely()
-        await closed_loop.serve([create] * task.loops, core.statistics, lambda: core.waiting(0.0))
+        await closed_loop.serve_through(core, [create] * task.loops)
 
 
 if __name__ == "__main__":

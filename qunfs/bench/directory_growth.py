@@ -1,13 +1,10 @@
 """Names in a directory that has many: what each costs, whatever is there already."""
 
-import secrets
-import time
-from array import array
+from functools import partial
 from typing import Final
 
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.runs import combined
-from qunfs.bench.metered_service import WARM_UP, Bench, sound, step
+from qunfs.bench.metered_service import WARM_UP, Bench, Parts, sound, step
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
@@ -20,8 +17,7 @@ OLD: Final = b"old-"
 async def run_creations(bench: Bench) -> Figures:
     """CREATE, LOOKUP, one page of READDIR and REMOVE of fresh names in a directory; each of them is a part."""
     count, warm_up = bench.task.count, max(1, int(bench.task.count * WARM_UP))
-    every: array[int] = array("Q")
-    parts: list[Figures] = []
+    parts = Parts(bench)
     made: dict[int, nfs_fh3] = {}
     service, who, directory = bench.service, bench.credentials, bench.task.directory
 
@@ -46,22 +42,10 @@ async def run_creations(bench: Bench) -> Figures:
         step(operation.__name__)
         for i in range(-warm_up, 0):
             await operation(i)
-        latencies: array[int] = array("Q")
-        start = await bench.begin()
-        for i in range(count):
-            began = time.monotonic_ns()
-            await operation(i)
-            latencies.append(time.monotonic_ns() - began)
-        parts.append({"operation": operation.__name__, **await bench.end(start, latencies)})
-        every.extend(latencies)
-    return {**combined(parts, every, bench.n, bench.q), "parts": parts}
+        await parts.measure({"operation": operation.__name__}, (partial(operation, i) for i in range(count)))
+    return parts.figures()
 
 
 async def make_directory(bench: Bench) -> Figures:
     """An empty directory below the root, whose preferred quorum it has; its id."""
-    while True:
-        name = f"scale-{secrets.token_hex(6)}".encode()
-        made = await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755))
-        sound(made.status, "MKDIR")
-        if made.obj % bench.n == ROOT % bench.n:
-            return {"directory": made.obj}
+    return {"directory": await bench.new_directory("scale", ROOT % bench.n)}

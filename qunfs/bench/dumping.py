@@ -17,9 +17,9 @@ from typing import Final
 from qunfs import native
 from qunfs.bench.large_directory import temporary_cluster
 from qunfs.bench.measuring.processor import cpu_s, foreign, moment
+from qunfs.bench.replicas import running_pids
 from qunfs.cluster import Cluster
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
-from qunfs.host import processes
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
@@ -69,7 +69,7 @@ def write(path: Path, files: int, entries: int) -> int:
 
 def run(made: Cluster, *words: str | Path) -> str:
     """Run a command of qunfs: columns of the table."""
-    replicas = [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]
+    replicas = running_pids(made)
     before, served = moment(replicas), sum(map(cpu_s, replicas))
     running = subprocess.Popen([sys.executable, "-m", "qunfs.cli.main", *map(str, words)], stderr=subprocess.DEVNULL)
     _, status, usage = os.wait4(running.pid, 0)

@@ -5,7 +5,6 @@ It floods replicas of its own, in a temporary directory, and can be pointed at n
 
 import argparse
 import multiprocessing
-import os
 import sys
 import time
 from pathlib import Path
@@ -14,19 +13,17 @@ from typing import Final
 import trio
 
 from qunfs import cluster
-from qunfs.bench.counter_client import FIRST_COUNTER
+from qunfs.bench.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.measuring.processor import rss_bytes
+from qunfs.bench.replicas import running_pids
 from qunfs.bench.system import interruptible, temporary_replicas
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
-from qunfs.host import processes
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
-from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.messages import QueryItem, pack_query
-from qunfs.protocol.model.operation import Call, Credentials
-from qunfs.protocol.model.packing import pack
 
 UNDER_WAY: Final = {"tiny": 500, "long": 20}
 """Questions of a connection that are not answered yet."""
@@ -93,8 +90,7 @@ async def update(made: Cluster, name: str) -> None:
 
 async def increment(core: QuClient, counter: int, latencies: list[float]) -> None:
     """One closed loop."""
-    credentials = Credentials(os.getuid(), os.getgid())
-    call = Call("counter.increment", ((counter, COUNTER_TYPE),), pack(None), credentials, home=counter)
+    call = increment_of(counter)
     while True:
         began = time.monotonic()
         await core.update(call)
@@ -132,7 +128,7 @@ def main() -> None:
                 time.sleep(START_S)
             latencies = trio.run(measure, made, given.loops, given.seconds)
             each = [latencies[int(len(latencies) * part)] * 1000 for part in (0.5, 0.99)] if latencies else [0.0, 0.0]
-            memory = max(_rss_mib(processes.replica_pid(made, server) or 0) for server in range(made.n))
+            memory = max(map(rss_bytes, running_pids(made))) / (1 << 20)
             print(
                 f"beside {beside}: {len(latencies) / given.seconds:,.0f} increments/s, p50 {each[0]:.1f} ms, "
                 f"p99 {each[1]:.1f} ms; largest replica {memory:.0f} MiB",
@@ -140,10 +136,6 @@ def main() -> None:
             )
         other.terminate()
         other.join()
-
-
-def _rss_mib(pid: int) -> float:
-    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / (1 << 20)
 
 
 if __name__ == "__main__":

@@ -8,11 +8,8 @@ Costs are processor time, of the replicas and of the client; time that passes sa
 
 import argparse
 import contextlib
-import os
-import secrets
 import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -21,11 +18,10 @@ from typing import Final
 
 import trio
 
-from qunfs import cluster
-from qunfs.bench.system import interruptible, tear_down
+from qunfs.bench.replicas import running_pids
+from qunfs.bench.system import interruptible, temporary_replicas
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
-from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
@@ -51,7 +47,7 @@ class Measurement:
     def __init__(self, made: Cluster, service: MetadataService, sizes: list[int]) -> None:
         self.service, self.sizes = service, sizes
         self.directories: dict[int, nfs_fh3] = {}
-        self.replicas = [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]
+        self.replicas = running_pids(made)
         self.chance = SystemRandom()
         self.costs: dict[tuple[str, int], list[tuple[float, float]]] = {}
 
@@ -88,7 +84,7 @@ class Measurement:
         self.costs.setdefault((what, size), []).append(each)
 
     def replica_time(self) -> float:
-        """Seconds of processor time that the replicas have had."""
+        """Seconds of processor time that the replicas have had; ``cpu_s`` may count in ticks, too coarse here."""
         tasks = [task for pid in self.replicas for task in Path(f"/proc/{pid}/task").iterdir()]
         return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
 
@@ -126,14 +122,8 @@ def demand(status: nfsstat3) -> None:
 @contextlib.contextmanager
 def temporary_cluster(b: int) -> Iterator[Cluster]:
     """A cluster that runs for the block, without fsync."""
-    directory = Path(tempfile.gettempdir()) / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
-    try:
-        directory.mkdir(mode=0o700)
-        made = cluster.create(directory / "cluster", b=b)
-        processes.start_and_wait(made, range(made.n), ["--durability", "async"])
-        yield made
-    finally:
-        tear_down(directory)
+    with temporary_replicas(b, "async") as system:
+        yield system.cluster
 
 
 async def measure(made: Cluster, sizes: list[int], batches: int) -> str:

@@ -1,22 +1,29 @@
 """The metadata service as benchmarks use it, and what its use costs."""
 
+import contextlib
 import os
 import secrets
 import time
-from collections.abc import Sequence
+from array import array
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
+from qunfs import cluster
 from qunfs.bench.measuring import closed_loop
+from qunfs.bench.measuring.closed_loop import Operation
 from qunfs.bench.measuring.document import Figures
 from qunfs.bench.measuring.processor import rss_bytes
-from qunfs.bench.measuring.runs import Look, Window, look
+from qunfs.bench.measuring.runs import Look, Window, combined, look
 from qunfs.bench.replicas import ask_all
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient
+from qunfs.driver.client import QuClient, open_client
 from qunfs.host.processes import replica_pid
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.types import nfs_fh3, nfsstat3, sattr3
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 
@@ -56,6 +63,15 @@ class Bench:
         self.credentials: Final = Credentials(os.getuid(), os.getgid())
         self._pids = [replica_pid(loaded, server) or 0 for server in range(loaded.n)]
 
+    async def new_directory(self, prefix: str, first_server: int) -> nfs_fh3:
+        """One below the root, whose preferred quorum begins with a certain server."""
+        while True:
+            name = f"{prefix}-{secrets.token_hex(6)}".encode()
+            made = await self.service.mkdir(self.credentials, ROOT, name, sattr3(mode=0o755))
+            sound(made.status, "MKDIR")
+            if made.obj % self.n == first_server:
+                return made.obj
+
     async def begin(self) -> _Start:
         """A part begins."""
         told = await ask_all(self.core, self.n)
@@ -70,6 +86,42 @@ class Bench:
         window = Window(self.n, self.q, start.look)
         after = look(self._pids, await ask_all(self.core, self.n), [os.getppid()])
         return window.figures(after, latencies_ns, None, cpu_s, rss_bytes(os.getpid()) / 1e6, grown)
+
+
+@contextlib.asynccontextmanager
+async def open_bench(task: Task) -> AsyncIterator[Bench]:
+    """The service of a task's cluster, for the block."""
+    loaded = cluster.load(Path(task.cluster))
+    async with open_client(loaded, task.client, REGISTRY) as core:
+        yield Bench(loaded, core, task)
+
+
+class Parts:
+    """A run that is measured in parts, one operation at a time."""
+
+    def __init__(self, bench: Bench) -> None:
+        self._bench = bench
+        self._parts: list[Figures] = []
+        self._latencies: array[int] = array("Q")
+
+    async def measure(
+        self, names: Figures, operations: Iterable[Operation], check: Callable[[Any], object] = lambda _: None
+    ) -> None:
+        """A further part, which ``names`` describes.  Making operations and checking results are in no latency."""
+        latencies: array[int] = array("Q")
+        clock = time.monotonic_ns
+        start = await self._bench.begin()
+        for operation in operations:
+            began = clock()
+            result = await operation()
+            latencies.append(clock() - began)
+            check(result)
+        self._parts.append({**names, **await self._bench.end(start, latencies)})
+        self._latencies.extend(latencies)
+
+    def figures(self) -> Figures:
+        """Those of all together, and of each."""
+        return {**combined(self._parts, self._latencies, self._bench.n, self._bench.q), "parts": self._parts}
 
 
 def step(text: str) -> None:

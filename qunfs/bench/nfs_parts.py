@@ -1,15 +1,13 @@
 """Each NFSv3 procedure, over and over (paper section 4.4, Table 3)."""
 
 import secrets
-import time
-from array import array
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from functools import partial
+from typing import Final, Protocol
 
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.runs import combined
-from qunfs.bench.metered_service import WARM_UP, Bench, sound, step
+from qunfs.bench.metered_service import WARM_UP, Bench, Parts, sound, step
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import (
     ACCESS3_READ,
@@ -153,19 +151,18 @@ async def run_parts(bench: Bench) -> Figures:
     """All procedures once each ``count`` times; the figures of all together and of each."""
     places = await make_places(bench)
     warm_up = max(1, int(bench.task.count * WARM_UP))
-    every: array[int] = array("Q")
-    measured: list[Figures] = []
+    measured = Parts(bench)
     for part in parts(bench, places):
         step(part.name)
         if part.name == "rename":
             for i in range(-warm_up, bench.task.count):
                 await make_target(bench, places, i)
+        check = partial(_check, part)
         for i in range(-warm_up, 0):
-            sound((await part.call(i)).status, part.name.upper())
-        figures, latencies = await _measure(bench, part)
-        every.extend(latencies)
-        measured.append({"operation": part.name, "type": part.type, "objects": part.objects, **figures})
-    return {**combined(measured, every, bench.n, bench.q), "parts": measured}
+            check(await part.call(i))
+        calls = (partial(part.call, i) for i in range(bench.task.count))
+        await measured.measure({"operation": part.name, "type": part.type, "objects": part.objects}, calls, check)
+    return measured.figures()
 
 
 async def make_target(caller: Caller, places: Places, i: int) -> None:
@@ -177,13 +174,5 @@ async def make_target(caller: Caller, places: Places, i: int) -> None:
     places.targets[i] = made.obj
 
 
-async def _measure(bench: Bench, part: Part) -> tuple[Figures, "array[int]"]:
-    latencies: array[int] = array("Q")
-    clock = time.monotonic_ns
-    start = await bench.begin()
-    for i in range(bench.task.count):
-        began = clock()
-        result: Any = await part.call(i)
-        latencies.append(clock() - began)
-        sound(result.status, part.name.upper())
-    return await bench.end(start, latencies), latencies
+def _check(part: Part, result: Result) -> None:
+    sound(result.status, part.name.upper())

@@ -21,6 +21,7 @@ from qunfs import native
 from qunfs.bench import dumping
 from qunfs.bench.large_directory import temporary_cluster
 from qunfs.bench.measuring.processor import cpu_s, foreign, moment
+from qunfs.bench.replicas import running_pids
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.host import processes
@@ -94,7 +95,7 @@ async def measure(made: Cluster) -> None:
         print("| | s | operations/s | median ms | 99th percentile ms | longest s | server's peak MiB | others had |")
         print("| --- | --- | --- | --- | --- | --- | --- | --- |")
         for name in ("before", "rebuild", "after"):
-            pids = [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]
+            pids = running_pids(made)
             before, served, began = moment(pids), sum(map(cpu_s, pids)), time.monotonic()
             if name == "rebuild":
                 await trio.to_thread.run_sync(_rebuild, made)

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs import cluster
-from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.registers.variants import Variant, all_variants
@@ -45,9 +44,7 @@ async def run(fields: dict[str, Any]) -> None:
         for name in names:
             await registers.write(name, bytes(VALUE_BYTES))
         await registers.flush()
-        garbage_collection.collect_rarely()
-        loops = [_loop(registers, name, task.operation) for name in names]
-        await closed_loop.serve(loops, registers.statistics, lambda: registers.waiting(0.0))
+        await closed_loop.serve_through(registers, [_loop(registers, name, task.operation) for name in names])
 
 
 def _loop(registers: Registers, name: bytes, operation: str) -> closed_loop.Operation:

@@ -9,6 +9,7 @@ import trio
 
 from qunfs.bench.measuring.closed_loop import expected_error
 from qunfs.bench.system import System
+from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
@@ -116,5 +117,9 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
 
 def running(system: System) -> Sequence[int]:
     """Process numbers of the replicas that run."""
-    found = (processes.replica_pid(system.cluster, server) for server in range(system.cluster.n))
-    return [pid for pid in found if pid is not None]
+    return running_pids(system.cluster)
+
+
+def running_pids(made: Cluster) -> list[int]:
+    """The same of a cluster."""
+    return [pid for server in range(made.n) if (pid := processes.replica_pid(made, server)) is not None]

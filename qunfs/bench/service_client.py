@@ -5,16 +5,13 @@ It is alone, so it measures itself, the replicas and the machine before and afte
 
 import sys
 from collections.abc import Awaitable, Callable
-from pathlib import Path
+from functools import partial
 from typing import Any
 
-from qunfs import cluster
 from qunfs.base import garbage_collection
 from qunfs.bench.measuring import closed_loop
 from qunfs.bench.measuring.document import Figures
-from qunfs.bench.metered_service import Bench, Task, sound
-from qunfs.driver.client import open_client
-from qunfs.objects import REGISTRY
+from qunfs.bench.metered_service import Bench, Task, open_bench, sound
 from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -22,13 +19,10 @@ __getattr__ = attributes_of(__name__)
 
 async def run(fields: dict[str, Any]) -> None:
     """Do the task and say what it cost."""
-    task = Task(**fields)
-    loaded = cluster.load(Path(task.cluster))
-    async with open_client(loaded, task.client, REGISTRY) as core:
-        bench = Bench(loaded, core, task)
+    async with open_bench(Task(**fields)) as bench:
         sound((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
         garbage_collection.collect_rarely()
-        closed_loop.say({"result": await work_of(task)(bench)})
+        closed_loop.say({"result": await work_of(bench.task)(bench)})
 
 
 def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
@@ -44,10 +38,7 @@ def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
     return works[task.work]
 
 
-def main() -> int:
-    """Be a client process."""
-    return closed_loop.main(run)
-
+main = partial(closed_loop.main, run)
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -60,7 +60,7 @@ def measure(
 
     def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
-            stage = Stage(plan, number, directory, stack, step, progress)
+            stage = Stage(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
             return [one for name in names for one in PARTS[name](stage)]
 
     repeated = [name for name in PARTS if name in parts and name != "memory"]

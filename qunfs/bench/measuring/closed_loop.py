@@ -2,6 +2,9 @@
 
 It talks to the process that measures in lines of JSON.  It is told what to do (a *task*, whose fields are the
 workload's), says "ready", and is then told one schedule after the other, and gives a report after each.
+
+Every client process is :func:`main` around a ``run(task)``, which connects and then calls :func:`serve_through`, or
+:func:`run_schedule` if it is told more than schedules, or says a "result" if it measures itself.
 """
 
 import json
@@ -11,10 +14,11 @@ import time
 from array import array
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import trio
 
+from qunfs.base import garbage_collection
 from qunfs.base.exception_groups import main_error
 from qunfs.bench.measuring.latencies import packed
 from qunfs.protocol.model.errors import LocalError, QunfsError
@@ -25,6 +29,16 @@ STUCK_S: Final = 30.0
 
 Operation = Callable[[], Awaitable[object]]
 Counters = Callable[[], Mapping[str, float]]
+
+
+class Driver(Protocol):
+    """A client of servers, whatever their protocol."""
+
+    def statistics(self) -> Mapping[str, float]:
+        """What it counts."""
+
+    def waiting(self, seconds: float, /) -> str | None:
+        """What operations have waited for so long."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,18 +150,40 @@ async def run_loops(operations: Sequence[Operation], schedule: Schedule, recorde
     return not scope.cancelled_caught
 
 
+async def run_schedule(
+    message: Mapping[str, Any],
+    operations: Sequence[Operation],
+    counters: Counters = dict,
+    recorder_of: Callable[[Schedule, Counters, Callable[[int], None]], Recorder] = Recorder,
+    patience_s: float = STUCK_S,
+    on_stuck: Callable[[], object] = lambda: None,
+) -> None:
+    """Run the loops of the schedule that a message holds, and report; ``on_stuck`` may raise instead."""
+    schedule = Schedule(**message)
+    recorder = recorder_of(schedule, counters, lambda done: say({"done": done}))
+    if not await run_loops(operations, schedule, recorder, patience_s):
+        on_stuck()
+    say({"report": asdict(recorder.report())})
+
+
 async def serve(operations: Sequence[Operation], counters: Counters, waits_for: Callable[[], str | None]) -> None:
     """Say that the process is ready, and run the loops of each schedule that comes; until no more come.
 
     ``waits_for`` says what operations wait for when they get stuck.
     """
+
+    def give_up() -> None:
+        raise LocalError(waits_for() or f"an operation has not ended {STUCK_S:.0f} s after its time")
+
     say({"ready": True})
     async for message in messages():
-        schedule = Schedule(**message)
-        recorder = Recorder(schedule, counters, lambda done: say({"done": done}))
-        if not await run_loops(operations, schedule, recorder, STUCK_S):
-            raise LocalError(waits_for() or f"an operation has not ended {STUCK_S:.0f} s after its time")
-        say({"report": asdict(recorder.report())})
+        await run_schedule(message, operations, counters, on_stuck=give_up)
+
+
+async def serve_through(driver: Driver, operations: Sequence[Operation]) -> None:
+    """The same for operations that go through a driver, with garbage collected as rarely as a mount does it."""
+    garbage_collection.collect_rarely()
+    await serve(operations, driver.statistics, lambda: driver.waiting(0.0))
 
 
 def say(message: Mapping[str, Any]) -> None:

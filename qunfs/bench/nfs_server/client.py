@@ -7,11 +7,12 @@ schedule, and the question what it has left in the directory.
 import contextlib
 import sys
 from collections.abc import AsyncIterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from qunfs.bench.measuring import closed_loop
-from qunfs.bench.measuring.closed_loop import STUCK_S, Recorder, Schedule, say
+from qunfs.bench.measuring.closed_loop import Recorder, run_schedule, say
 from qunfs.bench.nfs_server.over_fuse import OverFuse
 from qunfs.bench.nfs_server.over_nfs import Address, OverNfs
 from qunfs.bench.nfs_server.workloads import Directory, Worker
@@ -53,10 +54,7 @@ async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) 
         async def operation() -> None:  # it blocks: this is the process's only loop
             once()
 
-        schedule = Schedule(**await anext(messages))
-        recorder = Recorder(schedule, dict, lambda done: say({"done": done}), counts_first=True)
-        await closed_loop.run_loops([operation], schedule, recorder, STUCK_S)
-        say({"report": asdict(recorder.report())})
+        await run_schedule(await anext(messages), [operation], recorder_of=partial(Recorder, counts_first=True))
         await anext(messages)
     return worker
 

@@ -63,7 +63,7 @@ class Comparison:
             for name in range(SETTLING_UPDATES):
                 at.create(str(name), b"")
             for operation, count in itertools.product(OPERATIONS, groups):
-                self._step(f"{variant}, {operation} by {count}")
+                self._step(f"{variant}, {operation} by {count}, round {number} of {self._timing.repeat}")
                 once = partial(self._run, variant, serving, at, home, operation, groups[count])
                 runs[operation, count] = undisturbed(once, self._timing.attempts, self._tell)
         for (operation, _), run in runs.items():
