@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs import native
-from qunfs.cli.bench.postmark import FILES, FILES_MAX, TRANSACTIONS
+from qunfs.cli.bench.options import FILES_MAX
+from qunfs.cli.bench.postmark import FILES, TRANSACTIONS
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 

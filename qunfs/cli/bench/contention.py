@@ -4,9 +4,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from qunfs.cli.bench.counter import CounterOperation
 from qunfs.cli.bench.options import (
     AttemptsOption,
+    CounterOperation,
     JsonOption,
     OneLevelOption,
     PlaceOption,
@@ -15,7 +15,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.bench.output import Figures, View, by_part, field, number, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -66,7 +66,7 @@ def contention(
 
 def rows(records: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """One row for each number of contending clients."""
-    return [{**one, **part} for one in records for part in one["parts"]]
+    return by_part(records)
 
 
 def _paper(kind: str) -> "Any":

@@ -6,9 +6,16 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption, RepeatOption
+from qunfs.cli.bench.options import (
+    FilesOption,
+    JsonOption,
+    OneLevelOption,
+    PlaceOption,
+    PlotOption,
+    RepeatOption,
+    chosen,
+)
 from qunfs.cli.bench.output import Figures, View, field, number, sink
-from qunfs.cli.bench.postmark import FILES_MAX
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -16,9 +23,7 @@ def contents(
     parts: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these parts, such as write,read.")] = None,
     faults: OneLevelOption = 1,
     durability: DurabilityOption = Durability.SYNC,
-    files: Annotated[
-        int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
-    ] = 500,
+    files: FilesOption = 500,
     transactions: Annotated[
         int, typer.Option(min=10, metavar="N", help="Transactions on them, and writes of each kind in room.")
     ] = 1000,
@@ -66,7 +71,10 @@ def contents(
     from qunfs.bench.measuring.document import document
     from qunfs.bench.system import interruptible
 
-    names, other = _names(parts, against), str(against.absolute()) if against else None
+    names = chosen(parts, [name for name in rounds.PARTS if name != "against"], "part")
+    if against:
+        names = [*names, "against"] if parts else ["against"]
+    other = str(against.absolute()) if against else None
     plan = Plan(faults, durability.value, files, transactions, file_mib, stream_mib, other)
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         view.done(rounds.require_room(plan, names, place))
@@ -74,18 +82,6 @@ def contents(
         rows = [{**one, "baseline": baseline} for one, baseline in zip(records[::2], records[1::2], strict=True)]
         view.done(f"b={faults}, durability {durability.value} on both sides")
         out.finish(document("contents", records, plan=asdict(plan)), COLUMNS, view, plot_to, rows)
-
-
-def _names(text: str | None, against: Path | None) -> list[str]:
-    """The parts to run.  Raises typer.BadParameter."""
-    from qunfs.bench.contents.rounds import PARTS
-
-    known = [name for name in PARTS if name != "against"]
-    names = [] if text is None else [name.strip() for name in text.split(",")]
-    for name in names:
-        if name not in known:
-            raise typer.BadParameter(f"{name!r} is not a part: choose from {', '.join(known)}")
-    return [*names, "against"] if against else names or known
 
 
 def _figure(one: Figures) -> str:

@@ -1,7 +1,6 @@
 """``qunfs bench counter``: closed loops on counters (paper, Figures 4 and 5)."""
 
 from contextlib import nullcontext
-from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
@@ -11,9 +10,9 @@ from qunfs.cli.bench.options import (
     ONE_TO_PEAK,
     AttemptsOption,
     ClientsOption,
+    CounterOperation,
     FaultsOption,
     JsonOption,
-    Numbers,
     PlaceOption,
     PlotOption,
     RepeatOption,
@@ -26,13 +25,6 @@ from qunfs.cli.options import Durability, DurabilityOption
 if TYPE_CHECKING:
     from qunfs.bench.counter import Load
     from qunfs.bench.measuring.runs import Timing
-
-
-class CounterOperation(StrEnum):
-    """What the loops do."""
-
-    INCREMENT = "increment"
-    FETCH = "fetch"
 
 
 def counter(
@@ -80,7 +72,8 @@ def counter(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.counter import Load
+    from qunfs.bench import ablation
+    from qunfs.bench.counter import Load, tell_of
     from qunfs.bench.measuring.document import document
     from qunfs.bench.measuring.runs import Timing
     from qunfs.bench.system import interruptible
@@ -100,7 +93,17 @@ def counter(
         records: list[dict[str, Any]] = []
         for b in faults:
             if details:
-                records += _details(b, clients, processes, durability, timing, place, view)
+                records += ablation.level(
+                    b,
+                    clients,
+                    processes,
+                    durability.value,
+                    timing,
+                    place,
+                    view.of(b),
+                    view.progress,
+                    lambda one: view.done(f"{one['variant']}: {tell_of(one)}"),
+                )
             else:
                 records += _level(b, loads, pbft, durability, timing, place, view)
         columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
@@ -145,25 +148,6 @@ def _level(
 
 def _protocol(one: Figures) -> str:
     return "PBFT" if one["workload"] == "pbft" else "Q/U"
-
-
-def _details(
-    b: int,
-    clients: Numbers,
-    processes: int,
-    durability: Durability,
-    timing: "Timing",
-    place: PlaceOption,
-    view: View,
-) -> list[dict[str, Any]]:
-    """The records of all variants at one level of faults."""
-    from qunfs.bench.ablation import level
-    from qunfs.bench.counter import tell_of
-
-    def on_record(one: dict[str, Any]) -> None:
-        view.done(f"{one['variant']}: {tell_of(one)}")
-
-    return level(b, clients, processes, durability.value, timing, place, view.of(b), view.progress, on_record)
 
 
 COLUMNS: Final = (

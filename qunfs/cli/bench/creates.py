@@ -3,13 +3,13 @@
 from typing import Any, Final
 
 from qunfs.cli.bench.options import (
+    ONE_AND_MANY,
     ONE_FAULT,
     AlsoOption,
     AttemptsOption,
     ClientsOption,
     FaultsOption,
     JsonOption,
-    Numbers,
     PlaceOption,
     PlotOption,
     RepeatOption,
@@ -18,8 +18,6 @@ from qunfs.cli.bench.options import (
 )
 from qunfs.cli.bench.output import View, field, sink, spread, throughput
 from qunfs.cli.options import Durability, DurabilityOption
-
-ONE_AND_MANY: Final = Numbers([1, 16])
 
 
 def creates(

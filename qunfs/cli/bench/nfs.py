@@ -1,25 +1,24 @@
 """``qunfs bench nfs``: the response time of each NFS procedure (paper, Table 3)."""
 
-from typing import Annotated, Any, Final
-
-import typer
+from typing import Any, Final
 
 from qunfs.cli.bench.options import (
     ONE_FAULT,
     AttemptsOption,
+    CountOption,
     FaultsOption,
     JsonOption,
     PlaceOption,
     PlotOption,
     RepeatOption,
 )
-from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.bench.output import Figures, View, by_part, field, kilobytes, number, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 
 def nfs(
     faults: FaultsOption = ONE_FAULT,
-    count: Annotated[int, typer.Option(min=10, max=100_000, metavar="N", help="Calls of each procedure.")] = 500,
+    count: CountOption = 500,
     repeat: RepeatOption = 1,
     durability: DurabilityOption = Durability.ASYNC,
     attempts: AttemptsOption = 3,
@@ -48,9 +47,7 @@ def nfs(
             with temporary_replicas(b, durability.value, place, view.of(b)) as system:
                 view.step(f"b={b}: calling the procedures")
                 records.append(service.nfs(system, count, repeat, attempts, view.progress))
-        made = document("nfs", records)
-        rows = [{**one, **part} for one in records for part in one["parts"]]
-        out.finish(made, COLUMNS, view, plot_to, rows)
+        out.finish(document("nfs", records), COLUMNS, view, plot_to, by_part(records))
 
 
 def _of_the_paper(one: Figures) -> str:
@@ -70,6 +67,6 @@ COLUMNS: Final = (
     ("paper, mean", _of_the_paper),
     ("server us/request", field("server_cpu_us_per_request", "median")),
     ("client us", field("client_cpu_us_per_op", digits=0)),
-    ("KB", lambda one: number(one["wire_bytes_per_op"] / 1000, 1)),
+    ("KB", kilobytes("wire_bytes_per_op")),
     ("trips", field("round_trips_per_op", digits=2)),
 )

@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.bench.creates import ONE_AND_MANY
 from qunfs.cli.bench.options import (
+    ONE_AND_MANY,
     AttemptsOption,
     ClientsOption,
     JsonOption,

@@ -1,5 +1,7 @@
 """Options that benchmarks share, and how their values are written."""
 
+from collections.abc import Sequence
+from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -8,6 +10,15 @@ import typer
 FAULTS_MAX: Final = 20
 """101 replicas: more than one machine runs in earnest."""
 CLIENTS_MAX: Final = 1024
+FILES_MAX: Final = 2**31 - 1
+"""PostMark counts in an int of C."""
+
+
+class CounterOperation(StrEnum):
+    """What the loops do."""
+
+    INCREMENT = "increment"
+    FETCH = "fetch"
 
 
 class Numbers(tuple[int, ...]):
@@ -45,6 +56,16 @@ def client_counts(text: str) -> Numbers:
     return numbers(str(text), 1, CLIENTS_MAX)
 
 
+def chosen(text: str | None, known: Sequence[str], kind: str) -> Sequence[str]:
+    """The names that a text lists with commas; all without one.  Raises typer.BadParameter."""
+    names = known if text is None else [name.strip() for name in text.split(",")]
+    for name in names:
+        if name not in known:
+            raise typer.BadParameter(f"{name!r} is not a {kind}: choose from {', '.join(known)}")
+    return names
+
+
+ONE_AND_MANY: Final = Numbers([1, 16])
 ONE_FAULT: Final = Numbers([1])
 ONE_TO_PEAK: Final = Numbers([1, 4, 16])
 
@@ -59,6 +80,8 @@ ClientsOption = Annotated[
     Numbers,
     typer.Option("--clients", parser=client_counts, metavar="K", help="Closed loops: 1, or several such as 1,4,16."),
 ]
+CountOption = Annotated[int, typer.Option(min=10, max=100_000, metavar="N", help="Calls of each procedure.")]
+FilesOption = Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")]
 SecondsOption = Annotated[
     float, typer.Option(min=0.2, max=3600.0, metavar="S", help="Length of each measured run, without its warm-up.")
 ]

@@ -167,6 +167,16 @@ def field(*path: str, digits: int | None = None) -> Callable[[Figures], str]:
     return cell
 
 
+def kilobytes(name: str) -> Callable[[Figures], str]:
+    """A figure of a record that is in bytes."""
+    return lambda one: number(one[name] / 1000, 1)
+
+
+def by_part(records: Sequence[Figures]) -> list[dict[str, Any]]:
+    """A row for each part of each record; one for a record without parts."""
+    return [{**one, **part} for one in records for part in one.get("parts") or [one]]
+
+
 def throughput(one: Figures) -> str:
     """Operations per second, marked when others disturbed the runs."""
     return number(one["ops_per_s"]) + ("*" if one["disturbed"] else "")
@@ -180,7 +190,7 @@ COMMON: Final[tuple[Column, ...]] = (
     ("server us/request", field("server_cpu_us_per_request", "median")),
     ("busiest", field("server_cpu_us_per_request", "max")),
     ("client us/op", field("client_cpu_us_per_op", digits=0)),
-    ("KB/op", lambda one: number(one["wire_bytes_per_op"] / 1000, 1)),
+    ("KB/op", kilobytes("wire_bytes_per_op")),
     ("trips/op", field("round_trips_per_op", digits=2)),
     ("projected ops/s", field("projected_ops_per_s", digits=0)),
 )

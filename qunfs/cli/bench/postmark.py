@@ -10,6 +10,7 @@ from qunfs.cli.bench.options import (
     AlsoOption,
     AttemptsOption,
     FaultsOption,
+    FilesOption,
     JsonOption,
     PlaceOption,
     PlotOption,
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
     from qunfs.bench.postmark import Progress
 
 FILES: Final = 5000
-FILES_MAX: Final = 2**31 - 1
-"""PostMark counts in an int of C."""
 TRANSACTIONS: Final = 20000
 TIMEOUT_S: Final = 1.0
 ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", "floor", "timeout", "nocto", "also", "place", "plot_to")
@@ -36,9 +35,7 @@ def postmark(
     context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
     durability: DurabilityOption = Durability.ASYNC,
-    files: Annotated[
-        int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files that PostMark starts with.")
-    ] = FILES,
+    files: FilesOption = FILES,
     transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Transactions on them.")] = TRANSACTIONS,
     direct: Annotated[
         bool, typer.Option("--direct", help="The same actions straight at MetadataService, without FUSE and PostMark.")

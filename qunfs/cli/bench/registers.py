@@ -3,12 +3,12 @@
 from typing import Final
 
 from qunfs.cli.bench.options import (
+    ONE_AND_MANY,
     ONE_FAULT,
     AttemptsOption,
     ClientsOption,
     FaultsOption,
     JsonOption,
-    Numbers,
     PlaceOption,
     PlotOption,
     RepeatOption,
@@ -18,7 +18,6 @@ from qunfs.cli.bench.options import (
 from qunfs.cli.bench.output import View, field, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
-_ALONE_AND_MANY: Final = Numbers([1, 16])
 _START_S: Final = 0.5
 """What a client process takes to be ready, about."""
 
@@ -38,7 +37,7 @@ COLUMNS: Final = (
 
 def registers(
     faults: FaultsOption = ONE_FAULT,
-    clients: ClientsOption = _ALONE_AND_MANY,
+    clients: ClientsOption = ONE_AND_MANY,
     seconds: SecondsOption = 1.0,
     warm_up: WarmUpOption = 0.2,
     repeat: RepeatOption = 1,

@@ -7,6 +7,7 @@ import typer
 
 from qunfs.cli.bench.options import (
     AttemptsOption,
+    CountOption,
     JsonOption,
     Numbers,
     OneLevelOption,
@@ -17,7 +18,7 @@ from qunfs.cli.bench.options import (
     WarmUpOption,
     numbers,
 )
-from qunfs.cli.bench.output import View, field, number, sink, throughput
+from qunfs.cli.bench.output import View, by_part, field, kilobytes, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 SIZE_MAX: Final = 10_000_000
@@ -47,7 +48,7 @@ def scale(
         typer.Option(parser=_sizes, metavar="N,...", show_default=False, help="How far, such as 10,1000 (one --what)."),
     ] = OWN_SIZES,
     faults: OneLevelOption = 1,
-    count: Annotated[int, typer.Option(min=10, max=100_000, metavar="N", help="Calls of each procedure.")] = 300,
+    count: CountOption = 300,
     seconds: SecondsOption = 5.0,
     warm_up: WarmUpOption = 1.0,
     repeat: RepeatOption = 1,
@@ -85,8 +86,7 @@ def scale(
             for size in workload.sizes_of(one.value, sizes):
                 records.append(_measure(one, size, faults, count, timing, durability, place, view))
                 view.done(f"{size} {one}: p50 {records[-1]['latency_us']['p50']:,.0f} us")
-        rows = [{**one, **part} for one in records for part in one.get("parts") or [one]]
-        out.finish(document("scale", records), COLUMNS, view, plot_to, rows)
+        out.finish(document("scale", records), COLUMNS, view, plot_to, by_part(records))
 
 
 def _measure(
@@ -115,6 +115,6 @@ COLUMNS: Final = (
     ("p99", field("latency_us", "p99", digits=0)),
     ("server us/request", field("server_cpu_us_per_request", "median")),
     ("client us/op", field("client_cpu_us_per_op", digits=0)),
-    ("KB/op", lambda one: number(one["wire_bytes_per_op"] / 1000, 1)),
+    ("KB/op", kilobytes("wire_bytes_per_op")),
     ("server MB", field("memory_mb", "server_max", digits=0)),
 )

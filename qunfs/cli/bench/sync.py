@@ -11,7 +11,7 @@ from qunfs.cli.bench.options import (
     PlotOption,
     RepeatOption,
 )
-from qunfs.cli.bench.output import View, field, number, sink
+from qunfs.cli.bench.output import View, by_part, field, kilobytes, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 VARIANTS: Final = ("object sync", "inline repair")
@@ -51,8 +51,7 @@ def sync(
             with temporary_replicas(faults, durability.value, place, view.step) as system:
                 view.step(variant)
                 records.append(syncing.measure(system, variant, count, Timing(0, 0, repeat), view.progress))
-        rows = [{**one, **part} for one in records for part in one["parts"]]
-        out.finish(document("sync", records), COLUMNS, view, plot_to, rows)
+        out.finish(document("sync", records), COLUMNS, view, plot_to, by_part(records))
 
 
 COLUMNS: Final = (
@@ -63,8 +62,8 @@ COLUMNS: Final = (
     ("p99", field("latency_us", "p99", digits=0)),
     ("servers us/op", field("server_cpu_us_per_op", digits=0)),
     ("client us/op", field("client_cpu_us_per_op", digits=0)),
-    ("KB/op", lambda one: number(one["wire_bytes_per_op"] / 1000, 1)),
-    ("servers' KB/op", lambda one: number(one["peer_bytes_per_op"] / 1000, 1)),
+    ("KB/op", kilobytes("wire_bytes_per_op")),
+    ("servers' KB/op", kilobytes("peer_bytes_per_op")),
     ("trips/op", field("round_trips_per_op", digits=2)),
     ("repairs/op", field("repairs_per_op", digits=2)),
 )

@@ -1,6 +1,5 @@
 """``qunfs bench work``: tar, find, git, make, rsync and rm, beside a passthrough."""
 
-from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Annotated, Any, Final
 
@@ -16,6 +15,7 @@ from qunfs.cli.bench.options import (
     PlotOption,
     RepeatOption,
     TimeoutOption,
+    chosen,
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink
 from qunfs.cli.options import Durability
@@ -57,10 +57,10 @@ def work(
     from qunfs.bench.replicas import observed
     from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
     from qunfs.bench.work import turns
-    from qunfs.bench.work.steps import Job
+    from qunfs.bench.work.steps import NAMES, Job
     from qunfs.host.fuse_checks import require_fuse
 
-    names = _names(steps)
+    names = chosen(steps, NAMES, "step")
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
@@ -81,17 +81,6 @@ def work(
         rows = [{**row, "where": turns.name_of(one)} for one in records for row in _rows(one)]
         columns = (*COLUMNS, OF_ASYNC) if any("share_of_async" in one for one in records) else COLUMNS
         out.finish(document("work", records), columns, view, plot_to, rows)
-
-
-def _names(text: str | None) -> Sequence[str]:
-    """The steps that --steps names.  Raises typer.BadParameter."""
-    from qunfs.bench.work.steps import NAMES
-
-    names = NAMES if text is None else [name.strip() for name in text.split(",")]
-    for name in names:
-        if name not in NAMES:
-            raise typer.BadParameter(f"{name!r} is not a step: choose from {', '.join(NAMES)}")
-    return names
 
 
 def _rows(one: Figures) -> list[Figures]:
