@@ -7,13 +7,15 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench import contention, counter, mounted, service
 from qunfs.bench.baselines.pbft import runner as pbft
-from qunfs.bench.counter import Load
-from qunfs.bench.measuring.document import Figures
-from qunfs.bench.measuring.runs import ATTEMPTS, Servers, Tell, Timing
-from qunfs.bench.replicas import observed
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.runs import ATTEMPTS, Servers, Tell, Timing
 from qunfs.bench.system import System, mount, temporary_replicas
+from qunfs.bench.workloads.counters import contention, counter
+from qunfs.bench.workloads.counters.counter import Load
+from qunfs.bench.workloads.metadata import service
+from qunfs.bench.workloads.postmark import mounted
 from qunfs.host.fuse_checks import require_fuse
 
 CONTENTION_FAULTS: Final = 1

@@ -12,8 +12,8 @@ from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.bench.postmark import Counts, Progress, Result
     from qunfs.bench.system import System
+    from qunfs.bench.workloads.postmark.postmark import Counts, Progress, Result
     from qunfs.cli.demo_story import Story
     from qunfs.cli.demo_view import View
 
@@ -46,8 +46,8 @@ def demo(
 
     Exit codes: 0 PostMark counted right, 1 it did not or something failed, 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import postmark
     from qunfs.bench.system import interruptible, temporary_system
+    from qunfs.bench.workloads.postmark import postmark
     from qunfs.cli.demo_view import View
     from qunfs.cli.output import console
 
@@ -69,8 +69,8 @@ def demo(
 
 def _run(system: "System", view: "View", expected: "Counts", files: int, transactions: int) -> None:
     """PostMark with the faults, then the tables.  Raises LocalError when PostMark was wrong."""
-    from qunfs.bench import postmark
-    from qunfs.bench.mounted import check
+    from qunfs.bench.workloads.postmark import postmark
+    from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_story import Story
     from qunfs.cli.output import console
 

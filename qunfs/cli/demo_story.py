@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.bench.postmark import Phase, Progress
 from qunfs.bench.system import System
+from qunfs.bench.workloads.postmark.postmark import Phase, Progress
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 

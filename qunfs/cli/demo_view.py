@@ -12,8 +12,8 @@ from rich.table import Table
 from rich.text import Text
 
 from qunfs.admin.cluster_status import FIGURES
-from qunfs.bench.postmark import Phase, Result
-from qunfs.bench.postmark import Progress as PostmarkProgress
+from qunfs.bench.workloads.postmark.postmark import Phase, Result
+from qunfs.bench.workloads.postmark.postmark import Progress as PostmarkProgress
 from qunfs.cli.demo_story import Event
 from qunfs.cli.replica_rows import figures
 

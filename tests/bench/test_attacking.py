@@ -14,13 +14,13 @@ import trio
 
 from qunfs import cluster
 from qunfs.adversary import malevolent, malevolent_client, relentless
-from qunfs.bench import attacking
-from qunfs.bench.attacked_client import FILES, PatientRecorder, _groups
-from qunfs.bench.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
-from qunfs.bench.measuring.closed_loop import Schedule, run_loops
-from qunfs.bench.measuring.latencies import unpacked
-from qunfs.bench.postmark_trace import Kind
+from qunfs.bench.harness.closed_loop import Schedule, run_loops
+from qunfs.bench.harness.latencies import unpacked
 from qunfs.bench.system import System
+from qunfs.bench.workloads.attack import attacking
+from qunfs.bench.workloads.attack.attacked_client import FILES, PatientRecorder, _groups
+from qunfs.bench.workloads.attack.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
+from qunfs.bench.workloads.postmark.postmark_trace import Kind
 
 PATIENCE_S = 100.0
 

@@ -3,8 +3,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.bench.counter import Load, checked, counters_of, peak
-from qunfs.bench.replicas import Replicas
+from qunfs.bench.harness.replicas import Replicas
+from qunfs.bench.workloads.counters.counter import Load, checked, counters_of, peak
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Answer
 from qunfs.protocol.model.packing import pack

@@ -1,7 +1,7 @@
 import pytest
 
-from qunfs.bench import hash_tree
-from qunfs.bench.hash_tree import TreeAuthenticator, cheaper_from, leaf_of
+from qunfs.bench.workloads.micro import hash_tree
+from qunfs.bench.workloads.micro.hash_tree import TreeAuthenticator, cheaper_from, leaf_of
 from qunfs.protocol.model.authenticator import column
 
 

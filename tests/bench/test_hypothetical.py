@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from qunfs import native
-from qunfs.bench import ablation, hypothetical
-from qunfs.bench.counter import Load
+from qunfs.bench.workloads.counters import ablation, hypothetical
+from qunfs.bench.workloads.counters.counter import Load
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -41,7 +41,15 @@ def test_the_environment_is_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_wrong_usage_says_what_is_right(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "qunfs.bench.hypothetical", "replica", str(tmp_path), "--server", "0"]
+    command = [
+        sys.executable,
+        "-m",
+        "qunfs.bench.workloads.counters.hypothetical",
+        "replica",
+        str(tmp_path),
+        "--server",
+        "0",
+    ]
     done = subprocess.run(
         command,
         capture_output=True,

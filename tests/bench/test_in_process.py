@@ -1,6 +1,6 @@
 import pytest
 
-from qunfs.bench import in_process
+from qunfs.bench.workloads.micro import in_process
 
 
 @pytest.mark.parametrize("b", [0, 1])

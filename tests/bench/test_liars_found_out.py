@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from qunfs.adversary import malevolent
-from qunfs.bench import postmark
-from qunfs.bench.postmark import Counts
+from qunfs.bench.workloads.postmark import postmark
+from qunfs.bench.workloads.postmark.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import postmark_trace
-from qunfs.bench.measuring.closed_loop import Recorder, Schedule
-from qunfs.bench.nfs_server.client import opened
-from qunfs.bench.nfs_server.workloads import Directory, Worker, check, contents
-from qunfs.bench.postmark_trace import Kind
+from qunfs.bench.harness.closed_loop import Recorder, Schedule
+from qunfs.bench.workloads.nfs_server.client import opened
+from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker, check, contents
+from qunfs.bench.workloads.postmark import postmark_trace
+from qunfs.bench.workloads.postmark.postmark_trace import Kind
 from qunfs.protocol.model.errors import LocalError
 
 

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import mounted
+from qunfs.bench.harness import mounting
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
@@ -20,7 +20,7 @@ def places(tmp_path: Path) -> tuple[Path, Path]:
 @needs_fuse
 def test_what_is_done_there_is_done_to_the_directory(places: tuple[Path, Path]) -> None:
     source, mountpoint = places
-    with mounted.passed_through(source, mountpoint, 0.0):
+    with mounting.passed_through(source, mountpoint, 0.0):
         (mountpoint / "d").mkdir(mode=0o700)
         file = mountpoint / "d" / "f"
         file.write_bytes(b"hello")
@@ -43,6 +43,6 @@ def test_what_is_done_there_is_done_to_the_directory(places: tuple[Path, Path]) 
 def test_a_mount_that_cannot_be_made_says_why(tmp_path: Path) -> None:
     with (
         pytest.raises(LocalError, match="cannot be mounted"),
-        mounted.passed_through(tmp_path, tmp_path / "absent", 1.0),
+        mounting.passed_through(tmp_path, tmp_path / "absent", 1.0),
     ):
         pytest.fail("was mounted")

@@ -3,11 +3,12 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench import drawing, paper, plots
 from qunfs.bench.comparing import lost, rows
-from qunfs.bench.drawing import Line
-from qunfs.bench.measuring.document import document
-from qunfs.bench.report import page
+from qunfs.bench.harness import drawing
+from qunfs.bench.harness.document import document
+from qunfs.bench.harness.drawing import Line
+from qunfs.bench.report import paper, plots
+from qunfs.bench.report.html_page import page
 from tests.bench.records import part, record, sample
 
 CONTENTION = [

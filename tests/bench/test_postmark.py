@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import postmark
-from qunfs.bench.postmark import Counts, Phase, Progress, Transcript
 from qunfs.bench.system import Interrupted, interruptible
+from qunfs.bench.workloads.postmark import postmark
+from qunfs.bench.workloads.postmark.postmark import Counts, Phase, Progress, Transcript
 from qunfs.protocol.model.errors import LocalError
 
 REPORT = """Done

@@ -2,9 +2,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import postmark, postmark_trace
-from qunfs.bench.postmark import STANDARD_COUNTS, Phase
-from qunfs.bench.postmark_trace import Kind
+from qunfs.bench.workloads.postmark import postmark, postmark_trace
+from qunfs.bench.workloads.postmark.postmark import STANDARD_COUNTS, Phase
+from qunfs.bench.workloads.postmark.postmark_trace import Kind
 
 
 @pytest.mark.parametrize(("files", "transactions"), [(10, 10), (20, 60), (37, 400), (100, 3000)])

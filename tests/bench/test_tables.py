@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import tables
-from qunfs.bench.measuring.document import document
+from qunfs.bench.harness.document import document
+from qunfs.bench.report import tables
 from tests.bench.records import part, record
 
 

@@ -3,9 +3,9 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.work import tree
-from qunfs.bench.work.steps import Job, steps_for
-from qunfs.bench.work.turns import set_shares
+from qunfs.bench.workloads.work import tree
+from qunfs.bench.workloads.work.steps import Job, steps_for
+from qunfs.bench.workloads.work.turns import set_shares
 from qunfs.protocol.model.errors import LocalError
 
 

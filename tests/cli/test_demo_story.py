@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.postmark import Phase, Progress
 from qunfs.bench.system import System
+from qunfs.bench.workloads.postmark.postmark import Phase, Progress
 from qunfs.cli import demo_story
 from qunfs.cli.demo_story import Event, Story
 from qunfs.cluster import Cluster

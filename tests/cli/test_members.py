@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.bench.counter_client import increment_of
+from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.cluster import Cluster, changing, create, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host import mounts, processes, reloading

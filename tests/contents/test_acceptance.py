@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from qunfs.adversary.lying_blocks import lying
-from qunfs.bench import postmark
+from qunfs.bench.workloads.postmark import postmark
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import BLOCK_BYTES, name_of

@@ -107,7 +107,8 @@ import runpy
 from qunfs import metrics
 from qunfs.old_names import MOVED
 
-MOVED |= {"qunfs.then": "qunfs.metrics", "qunfs.then.where": "qunfs.metrics.address", "qunfs.run": "qunfs.bench.flood"}
+MOVED |= {"qunfs.then": "qunfs.metrics", "qunfs.then.where": "qunfs.metrics.address"}
+MOVED |= {"qunfs.run": "qunfs.bench.workloads.attack.flood"}
 MOVED |= {"qunfs.then.page": "qunfs.metrics.page", "qunfs.earlier": "qunfs.then.where"}
 import qunfs.metrics.page, qunfs.then.page
 from qunfs.then import where

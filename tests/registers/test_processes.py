@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.bench.counter_client import FIRST_COUNTER, increment_of
 from qunfs.bench.system import temporary_replicas
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import Unsettled, open_registers
 from qunfs.host import processes

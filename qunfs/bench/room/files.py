@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.measuring.closed_loop import expected_error
-from qunfs.bench.metered_service import sound
-from qunfs.bench.replicas import Replicas
+from qunfs.bench.harness.closed_loop import expected_error
+from qunfs.bench.harness.metered_service import sound
+from qunfs.bench.harness.replicas import Replicas
 from qunfs.cluster import Cluster
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Mode

@@ -5,12 +5,11 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.counter import configuration
-from qunfs.bench.measuring.document import Figures, record, significant
-from qunfs.bench.measuring.processor import PAGE_BYTES, rss_bytes
-from qunfs.bench.measuring.runs import Tell, Window, look
-from qunfs.bench.mounted import NOT_COUNTED, traffic
-from qunfs.bench.replicas import Replicas
+from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
+from qunfs.bench.harness.processor import PAGE_BYTES, rss_bytes
+from qunfs.bench.harness.replicas import Replicas, configuration
+from qunfs.bench.harness.runs import Tell, Window, look
 from qunfs.bench.room.files import LOOPS, Files
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from qunfs.bench.drawing import Line, courses_plot
+from qunfs.bench.harness.drawing import Line, courses_plot
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

@@ -4,11 +4,11 @@ import time
 from array import array
 from typing import Final
 
-from qunfs.bench.counter import configuration
-from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.processor import cpu_s, rss_bytes
-from qunfs.bench.measuring.runs import Look, Servers, Tell, Window, look
-from qunfs.bench.mounted import NOT_COUNTED, traffic
+from qunfs.bench.harness.document import Figures, record
+from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
+from qunfs.bench.harness.processor import cpu_s, rss_bytes
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.runs import Look, Servers, Tell, Window, look
 from qunfs.bench.soak.churn import Churn
 from qunfs.bench.soak.drift import PARTS, drift
 from qunfs.bench.soak.sampling import MOUNT, Sampler

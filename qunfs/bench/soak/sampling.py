@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.measuring.document import Figures, per, significant
-from qunfs.bench.measuring.latencies import summary
-from qunfs.bench.measuring.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
-from qunfs.bench.measuring.runs import Servers
+from qunfs.bench.harness.document import Figures, per, significant
+from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.processor import children_cpu_s, cpu_s, foreign, moment, rss_bytes
+from qunfs.bench.harness.runs import Servers
 from qunfs.bench.soak.yardstick import Yardstick
 from qunfs.bench.system import System, processes_of
 from qunfs.block_server.supervisor import block_pid

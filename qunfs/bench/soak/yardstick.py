@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.mounted import passed_through
+from qunfs.bench.harness.mounting import passed_through
 from qunfs.bench.soak.churn import PER_DIRECTORY, Churn
 
 EVERY: Final = 4

@@ -38,7 +38,7 @@ def attacker_counts(text: str) -> Numbers:
 
 def kinds(text: str) -> Kinds:
     """Names of attacks, in the order given.  Raises typer.BadParameter."""
-    from qunfs.bench.attacking import ATTACKS
+    from qunfs.bench.workloads.attack.attacking import ATTACKS
 
     found = Kinds(dict.fromkeys(part.strip() for part in str(text).split(",")))
     for name in found:
@@ -85,11 +85,11 @@ def attack(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import attacking
-    from qunfs.bench.attack_table import rows
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.runs import Timing
+    from qunfs.bench.report.attack_table import rows
     from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.attack import attacking
 
     if list_kinds:
         for one in attacking.ATTACKS.values():
@@ -113,7 +113,7 @@ def attack(
 
 def _of(work: str) -> Callable[[Figures], str]:
     def shown(row: Figures) -> str:
-        from qunfs.bench.attack_table import cell
+        from qunfs.bench.report.attack_table import cell
 
         return cell(row[work])
 

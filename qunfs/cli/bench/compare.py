@@ -46,10 +46,10 @@ def compare(
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
-    from qunfs.bench.drawing import require_matplotlib
-    from qunfs.bench.measuring.document import document, save
-    from qunfs.bench.plots import plot
-    from qunfs.bench.report import page
+    from qunfs.bench.harness.document import document, save
+    from qunfs.bench.harness.drawing import require_matplotlib
+    from qunfs.bench.report.html_page import page
+    from qunfs.bench.report.plots import plot
     from qunfs.bench.system import interruptible
     from qunfs.cli.bench.output import sink
 
@@ -88,8 +88,8 @@ def in_a_line(one: Figures) -> str:
 
 
 def _print(records: dict[str, list[dict[str, Any]]], faults: Numbers) -> None:
-    from qunfs.bench import paper
     from qunfs.bench.comparing import lost, rows
+    from qunfs.bench.report import paper
 
     out = console()
     levels = rows(records, faults)

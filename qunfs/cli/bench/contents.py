@@ -66,10 +66,10 @@ def contents(
 
     Exit codes: 0 measured and the bytes are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.contents import rounds
-    from qunfs.bench.contents.stage import Plan
-    from qunfs.bench.measuring.document import document
+    from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.contents import rounds
+    from qunfs.bench.workloads.contents.stage import Plan
 
     names = chosen(parts, [name for name in rounds.PARTS if name != "against"], "part")
     if against:

@@ -23,8 +23,8 @@ from qunfs.cli.bench.output import COMMON, Column, Figures, View, field, sink, s
 from qunfs.cli.options import Durability, DurabilityOption
 
 if TYPE_CHECKING:
-    from qunfs.bench.counter import Load
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.runs import Timing
+    from qunfs.bench.workloads.counters.counter import Load
 
 
 def counter(
@@ -72,11 +72,11 @@ def counter(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import ablation
-    from qunfs.bench.counter import Load, tell_of
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.counters import ablation
+    from qunfs.bench.workloads.counters.counter import Load, tell_of
 
     if details and operation is not CounterOperation.INCREMENT:
         raise typer.BadParameter("--details is about increments: leave out --operation")
@@ -122,11 +122,11 @@ def _level(
     view: "View",
 ) -> list[dict[str, Any]]:
     """The records of one level of faults."""
+    from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
-    from qunfs.bench.beside_pbft import in_turns
-    from qunfs.bench.counter import measure, peak, tell_of
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
+    from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
 
     turns = []
     with (

@@ -44,12 +44,12 @@ def creates(
 
     Exit codes: 0 measured and the counts are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.creates import Creates
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
-    from qunfs.bench.mounted import try_options, variants_of
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.mounting import try_options, variants_of
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.metadata.creates import Creates
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())

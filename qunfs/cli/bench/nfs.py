@@ -37,9 +37,9 @@ def nfs(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import service
-    from qunfs.bench.measuring.document import document
+    from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.metadata import service
 
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
@@ -51,7 +51,7 @@ def nfs(
 
 
 def _of_the_paper(one: Figures) -> str:
-    from qunfs.bench.paper import NFS_US
+    from qunfs.bench.report.paper import NFS_US
 
     return number(NFS_US.get(one["operation"]) if one["b"] == 1 else None)
 

@@ -48,12 +48,12 @@ def nfs_server(
 
     Exit codes: 0 measured and all files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
-    from qunfs.bench.nfs_server.contestants import why_not_ganesha
-    from qunfs.bench.nfs_server.turns import GANESHA, VARIANTS, Comparison
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.nfs_server.contestants import why_not_ganesha
+    from qunfs.bench.workloads.nfs_server.turns import GANESHA, VARIANTS, Comparison
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)

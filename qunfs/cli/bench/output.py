@@ -73,14 +73,14 @@ class Sink:
         view.clear()
         self._write(made, columns, made["results"] if rows is None else rows)
         if plot_to is not None:
-            from qunfs.bench.plots import plot
+            from qunfs.bench.report.plots import plot
 
             for path in plot([made], plot_to):
                 say(f"written: {path}")
 
     def only_json(self, made: Figures) -> None:
         """The document where it was asked for."""
-        from qunfs.bench.measuring.document import as_text, save
+        from qunfs.bench.harness.document import as_text, save
 
         if self._json_to == "-":
             print(as_text(dict(made)), end="")
@@ -100,7 +100,7 @@ class Sink:
 def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
     """Where the block's results go.  Raises LocalError for a file or directory that cannot be written to."""
     if plot_to is not None:
-        from qunfs.bench.drawing import require_matplotlib
+        from qunfs.bench.harness.drawing import require_matplotlib
 
         require_matplotlib()
         make_directory(plot_to)
@@ -208,7 +208,7 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
             "machine of its own"
         )
     if any("goodput_share" in one for one in records):
-        from qunfs.bench.attack_table import LEGEND
+        from qunfs.bench.report.attack_table import LEGEND
 
         lines.append(LEGEND)
     return lines

@@ -22,7 +22,7 @@ from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.bench.postmark import Progress
+    from qunfs.bench.workloads.postmark.postmark import Progress
 
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
@@ -78,7 +78,7 @@ def postmark(
     _refuse_contradictions(context, plain, direct)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
-    from qunfs.bench.measuring.document import document
+    from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible
 
     given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
@@ -113,8 +113,8 @@ def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: b
 
 
 def _direct(b: int, durability: Durability, place: Path | None, view: View, given: dict[str, Any]) -> dict[str, Any]:
-    from qunfs.bench.service import direct_postmark
     from qunfs.bench.system import temporary_replicas
+    from qunfs.bench.workloads.metadata.service import direct_postmark
 
     files, transactions = given["size"]
     with temporary_replicas(b, durability.value, place, view.of(b)) as system:
@@ -139,10 +139,11 @@ def _through_fuse(
     The passthrough believes attributes at an open as long as the kernel does, which is what ``nocto`` means: beside
     it both kinds of mount are measured, unless ``also`` names other options.
     """
-    from qunfs.bench import mounted
-    from qunfs.bench.postmark_floor import NOCTO, in_turns
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness import mounting
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_system
+    from qunfs.bench.workloads.postmark import mounted
+    from qunfs.bench.workloads.postmark.postmark_floor import NOCTO, in_turns
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout}"
@@ -153,9 +154,9 @@ def _through_fuse(
     ):
         if floor:
             if nocto:
-                variants = mounted.variants_of(also, without, NOCTO)
+                variants = mounting.variants_of(also, without, NOCTO)
             else:
-                variants = mounted.variants_of(also or ["nocto"], options)
+                variants = mounting.variants_of(also or ["nocto"], options)
             records = in_turns(system, servers, variants, timeout, step=view.step, **given)
         else:
             view.step(f"b={b}: PostMark on the mount")
@@ -168,7 +169,7 @@ def _through_fuse(
 def _in_directory(directory: Path, view: View, given: dict[str, Any]) -> dict[str, Any]:
     import tempfile
 
-    from qunfs.bench import mounted
+    from qunfs.bench.workloads.postmark import mounted
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     try:

@@ -58,12 +58,12 @@ def registers(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.counter import tell_of
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
-    from qunfs.bench.registers import WORKLOAD, loads, measure_load
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.counters.counter import tell_of
+    from qunfs.bench.workloads.counters.registers import WORKLOAD, loads, measure_load
 
     timing = Timing(seconds, warm_up, repeat, attempts)
     planned = {f: list(loads(f, clients)) for f in faults}

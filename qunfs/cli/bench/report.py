@@ -26,8 +26,8 @@ def report(
 
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.measuring.document import read_all
-    from qunfs.bench.report import page_of
+    from qunfs.bench.harness.document import read_all
+    from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
     with interruptible():  # plots are drawn in a temporary directory

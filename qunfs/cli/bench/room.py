@@ -36,8 +36,8 @@ def room(
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.base import garbage_collection
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.room.files import holding_client
     from qunfs.bench.room.run import TIMES, Room
     from qunfs.bench.system import interruptible, temporary_replicas

@@ -71,10 +71,10 @@ def scale(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import scale as workload
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.scale import scale as workload
 
     chosen = what or list(What)
     if sizes and len(chosen) > 1:
@@ -93,9 +93,9 @@ def _measure(
     what: What, size: int, b: int, count: int, timing: Any, durability: Durability, place: PlaceOption, view: View
 ) -> dict[str, Any]:
     """One size, on a cluster of its own: what was there before must not count."""
-    from qunfs.bench import scale as workload
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
+    from qunfs.bench.workloads.scale import scale as workload
 
     with temporary_replicas(b, durability.value, place, view.of(b), clients=16) as system:
         view.step(f"{size} {what}")

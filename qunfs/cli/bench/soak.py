@@ -48,8 +48,8 @@ def soak(
     Exit codes: 0 measured and the files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin import upkeep_beside
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.soak.run import Soak, shortened
     from qunfs.bench.system import Interrupted, interruptible, mount, temporary_replicas
     from qunfs.cluster.times import parse_times

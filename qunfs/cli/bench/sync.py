@@ -40,10 +40,10 @@ def sync(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench import syncing
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.counters import syncing
 
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []

@@ -52,12 +52,12 @@ def work(
 
     Exit codes: 0 measured and the results are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.measuring.document import document
-    from qunfs.bench.mounted import try_options, variants_of
-    from qunfs.bench.replicas import observed
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.mounting import try_options, variants_of
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
-    from qunfs.bench.work import turns
-    from qunfs.bench.work.steps import NAMES, Job
+    from qunfs.bench.workloads.work import turns
+    from qunfs.bench.workloads.work.steps import NAMES, Job
     from qunfs.host.fuse_checks import require_fuse
 
     names = chosen(steps, NAMES, "step")

@@ -3,8 +3,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.measuring import document
-from qunfs.bench.measuring.document import CONFIGURATION, MEASURED
+from qunfs.bench.harness import document
+from qunfs.bench.harness.document import CONFIGURATION, MEASURED
 from qunfs.protocol.model.errors import LocalError
 
 

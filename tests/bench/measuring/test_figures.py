@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.measuring import clients, closed_loop, latencies, processor, runs, servers
-from qunfs.bench.measuring.closed_loop import Recorder, Schedule
-from qunfs.bench.measuring.processor import Moment
-from qunfs.bench.measuring.runs import Look, Window
-from qunfs.bench.measuring.servers import ServerMoment
+from qunfs.bench.harness import clients, closed_loop, latencies, processor, runs, servers
+from qunfs.bench.harness.closed_loop import Recorder, Schedule
+from qunfs.bench.harness.processor import Moment
+from qunfs.bench.harness.runs import Look, Window
+from qunfs.bench.harness.servers import ServerMoment
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -109,7 +109,7 @@ def test_a_recorder_cuts_off_what_is_before_and_after() -> None:
 
 CHILD = """
 import sys, trio
-from qunfs.bench.measuring import closed_loop
+from qunfs.bench.harness import closed_loop
 from qunfs.protocol.model.errors import LocalError
 
 async def run(task):

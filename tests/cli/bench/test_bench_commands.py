@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.measuring.document import complaints
+from qunfs.bench.harness.document import complaints
 from qunfs.bench.system import processes_of
-from qunfs.bench.work.steps import NAMES
+from qunfs.bench.workloads.work.steps import NAMES
 from qunfs.host import mounts
 from tests.support.programs import needs_fuse
 
@@ -231,7 +231,7 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
 @needs_fuse
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import comparing
-    from qunfs.bench.measuring.runs import Timing
+    from qunfs.bench.harness.runs import Timing
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)

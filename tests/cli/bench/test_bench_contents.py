@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench import report
-from qunfs.bench.contents import files, plain
-from qunfs.bench.measuring.document import complaints
+from qunfs.bench.harness.document import complaints
+from qunfs.bench.report import html_page
 from qunfs.bench.system import processes_of
+from qunfs.bench.workloads.contents import files, plain
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
@@ -43,7 +43,7 @@ def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
         assert ours["operation"] == baseline["operation"]
         assert ours["ratio"] == pytest.approx(ours["figure"] / baseline["figure"], rel=0.01)
         assert f"{ours['ratio']:,.2f}" in ended.stdout
-    assert "plain copies" in report.page([made], [])
+    assert "plain copies" in html_page.page([made], [])
 
 
 @pytest.mark.parametrize(

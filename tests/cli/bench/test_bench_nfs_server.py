@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.measuring.document import complaints
-from qunfs.bench.nfs_server import contestants
+from qunfs.bench.harness.document import complaints
 from qunfs.bench.system import processes_of
+from qunfs.bench.workloads.nfs_server import contestants
 from qunfs.cli import main as program
 from qunfs.host import mounts
 from qunfs.host.processes import arguments_of

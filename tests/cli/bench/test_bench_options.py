@@ -1,7 +1,7 @@
 import pytest
 import typer
 
-from qunfs.bench.attack_table import rows
+from qunfs.bench.report.attack_table import rows
 from qunfs.cli.bench import attack, options
 from qunfs.cli.bench.options import Numbers
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.bench.baselines.pbft.runner import measure, temporary_group
-from qunfs.bench.counter import Load, tell_of
-from qunfs.bench.measuring.document import Figures, as_text, document
-from qunfs.bench.measuring.runs import ATTEMPTS, Timing
+from qunfs.bench.harness.document import Figures, as_text, document
+from qunfs.bench.harness.runs import ATTEMPTS, Timing
 from qunfs.bench.system import Interrupted, interruptible
+from qunfs.bench.workloads.counters.counter import Load, tell_of
 from qunfs.protocol.model.errors import QunfsError
 
 INTERRUPTED = 130

@@ -2,7 +2,7 @@
 
 ``python -m qunfs.bench.baselines.pbft.loops DIR``, told its task.
 
-The same loops as those of :mod:`qunfs.bench.counter_client`, on the same driver.
+The same loops as those of :mod:`qunfs.bench.workloads.counters.counter_client`, on the same driver.
 """
 
 import sys
@@ -14,8 +14,8 @@ from typing import Any
 from qunfs import cluster
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.driver import open_client
-from qunfs.bench.counter_client import loop_of
-from qunfs.bench.measuring import closed_loop
+from qunfs.bench.harness import closed_loop
+from qunfs.bench.workloads.counters.counter_client import loop_of
 
 
 @dataclass(frozen=True, slots=True)

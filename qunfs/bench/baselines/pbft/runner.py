@@ -11,14 +11,14 @@ from qunfs.bench.baselines.pbft import driver, keys
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
 from qunfs.bench.baselines.pbft.loops import Task
 from qunfs.bench.baselines.pbft.options import arguments_of
-from qunfs.bench.counter import Load, checked
-from qunfs.bench.counter_client import FIRST_COUNTER
-from qunfs.bench.measuring.clients import client_processes
-from qunfs.bench.measuring.document import Figures, record
-from qunfs.bench.measuring.runs import Tell, Timing, loops, progress_of, repeated
-from qunfs.bench.measuring.servers import Counters
-from qunfs.bench.replicas import Replicas, observed
+from qunfs.bench.harness.clients import client_processes
+from qunfs.bench.harness.document import Figures, record
+from qunfs.bench.harness.replicas import Replicas, observed
+from qunfs.bench.harness.runs import Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.harness.servers import Counters
 from qunfs.bench.system import System, temporary_directory
+from qunfs.bench.workloads.counters.counter import Load, checked
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 

@@ -1,0 +1,23 @@
+"""The same load on counters for Q/U and for the PBFT baseline, in turns."""
+
+from dataclasses import replace
+
+from qunfs.bench.baselines.pbft import runner as pbft
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.rounds import Turn, in_rounds, set_ratio
+from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.system import System
+from qunfs.bench.workloads.counters import counter
+from qunfs.bench.workloads.counters.counter import Load
+
+
+def in_turns(
+    system: System, servers: Servers, group: pbft.Group, load: Load, timing: Timing, tell: Tell
+) -> list[Figures]:
+    """Our record, with ``share_of_pbft``, and the baseline's."""
+    once = replace(timing, repeat=1)
+    turns: list[tuple[str, Turn]] = [
+        ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),
+        ("PBFT", lambda _: [pbft.measure(group, load, once, tell)]),
+    ]
+    return in_rounds(timing.repeat, turns, tell, lambda both: set_ratio("share_of_pbft", both[0]["runs"][0], both[1]))

@@ -1,0 +1,346 @@
+"""Which plots there are, and what each shows of which records."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from qunfs.bench.harness.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
+from qunfs.bench.report import paper
+from qunfs.bench.soak.plot import soak
+from qunfs.bench.workloads.contents.plot import contents
+from qunfs.bench.workloads.nfs_server.plot import nfs_server
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+Figures = Mapping[str, Any]
+Getter = Callable[[Figures], float | None]
+
+FAULTS: Final = "malevolent servers tolerated, b"
+_GROUPS_MAX: Final = 4
+"""Bars side by side that can still be told apart."""
+PROTOCOLS: Final = {"counter": "Q/U", "pbft": "PBFT"}
+
+
+def figure(*path: str, scale: float = 1.0) -> Getter:
+    """Reads a figure off a record, by where it is; None where the record has none."""
+
+    def get(one: Figures) -> float | None:
+        value: Any = one
+        for name in path:
+            value = value.get(name) if isinstance(value, Mapping) else None
+        return None if value is None else float(value) * scale
+
+    return get
+
+
+ops_per_s: Final = figure("ops_per_s")
+projected: Final = figure("projected_ops_per_s")
+p50_us: Final = figure("latency_us", "p50")
+server_us: Final = figure("server_cpu_us_per_request", "max")
+kilobytes: Final = figure("wire_bytes_per_op", scale=1e-3)
+
+
+def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool = False) -> Line:
+    """One line over b; where several records are of one b, the peak throughput's, or that of the fewest clients."""
+    chosen: dict[int, Figures] = {}
+    for one in records:
+        if one["b"] is None:
+            continue
+        known = chosen.get(one["b"])
+        better = known is None or (one["ops_per_s"] > known["ops_per_s"] if best else one["clients"] < known["clients"])
+        if better:
+            chosen[one["b"]] = one
+    line = Line(label)
+    for b, one in sorted(chosen.items()):
+        line.add(b, get(one), [value for run in one["runs"] if (value := get(run)) is not None])
+    return line
+
+
+def _transport(one: Figures) -> str:
+    share = one.get("unix_connections")
+    return "unknown transport" if share is None else "Unix sockets" if share > 0.5 else "TCP"
+
+
+def _conditions(one: Figures, among: Sequence[Figures]) -> str:
+    """The end of a label: a record's durability and transport, where the records of its plot differ in them."""
+    aspects: tuple[Callable[[Figures], str], ...] = (lambda other: f"durability {other['durability']}", _transport)
+    return "".join(f", {aspect(one)}" for aspect in aspects if len(set(map(aspect, among))) > 1)
+
+
+def _series(records: Sequence[Figures], name: Callable[[Figures], str]) -> dict[str, list[Figures]]:
+    """The records that may share a line, by its label: those of one name, durability and transport."""
+    found: dict[str, list[Figures]] = {}
+    for one in records:
+        found.setdefault(name(one) + _conditions(one, records), []).append(one)
+    return found
+
+
+def _of(records: Sequence[Figures], workload: str) -> list[Figures]:
+    """The records of a workload that were measured with servers."""
+    return [one for one in records if one["workload"] == workload and one["b"] is not None]
+
+
+def _variant(one: Figures) -> str:
+    return str(one["variant"])
+
+
+def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[Figures]]]:
+    """The records of closed loops of an operation, by the label of their line; shared counters have their own."""
+
+    def name(one: Figures) -> str:
+        return PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
+
+    loops = [one for workload in PROTOCOLS for one in _of(records, workload)]
+    series = _series([one for one in loops if one["variant"] == "normal" or "counters" in one], name)
+    return [(label, [one for one in same if one["operation"] == operation]) for label, same in series.items()]
+
+
+def throughput(records: Sequence[Figures]) -> "Figure | None":
+    """Figure 4 as it is on one machine."""
+    lines = [
+        by_faults(f"{label}, {operation}", ours, ops_per_s, best=True)
+        for operation in ("increment", "fetch")
+        for label, ours in _loops(records, operation)
+    ]
+    return lines_plot(
+        lines, "Peak throughput, all servers and clients on one machine", FAULTS, "operations/s", log_y=True
+    )
+
+
+def capacity(records: Sequence[Figures]) -> "Figure | None":
+    """Figure 4 as it would be with a machine per server."""
+    lines = [
+        by_faults(f"{label}, projected", ours, projected, best=True) for label, ours in _loops(records, "increment")
+    ]
+    lines += [paper_line(f"{label}, paper (measured, 2005)", points) for label, points in paper.THROUGHPUT.items()]
+    return lines_plot(
+        lines, "Projected capacity with a machine per server, increments at peak load", FAULTS, "increments/s"
+    )
+
+
+def latency(records: Sequence[Figures]) -> "Figure | None":
+    """Response time of the smallest number of clients, one as a rule."""
+    lines = [
+        by_faults(f"{label}, {operation}", ours, p50_us)
+        for operation in ("increment", "fetch")
+        for label, ours in _loops(records, operation)
+    ]
+    lines.append(paper_line("Q/U, increment, paper (mean)", {1: paper.RESPONSE_US["preferred"]}))
+    return lines_plot(lines, "Median response time, fewest clients", FAULTS, "microseconds")
+
+
+def server_cpu(records: Sequence[Figures]) -> "Figure | None":
+    """Processor time of the busiest server per request."""
+    lines = []
+    for label, ours in _loops(records, "increment"):
+        lines.append(by_faults(f"{label}, fewest clients", ours, server_us))
+        if len({one["clients"] for one in ours}) > 1:
+            lines.append(by_faults(f"{label}, peak", ours, server_us, best=True))
+    return lines_plot(lines, "Processor time per increment request, busiest server", FAULTS, "microseconds")
+
+
+def wire(records: Sequence[Figures]) -> "Figure | None":
+    """Bytes on the wire."""
+    lines = [
+        by_faults(f"{label}, {operation}", ours, kilobytes)
+        for operation in ("increment", "fetch")
+        for label, ours in _loops(records, operation)
+    ]
+    return lines_plot(lines, "Bytes of a client per operation, sent and received", FAULTS, "kilobytes")
+
+
+def details(records: Sequence[Figures]) -> "Figure | None":
+    """Figure 5."""
+    series = _series(_of(records, "details"), _variant)
+    lines = [by_faults(label, same, projected, best=True) for label, same in series.items()]
+    return lines_plot(lines, "Projected capacity, what costs how much (increments)", FAULTS, "increments/s")
+
+
+def contention(records: Sequence[Figures]) -> "Figure | None":
+    """Table 2."""
+    lines = []
+    for one in records:
+        if one["workload"] == "contention":
+            for kind in ("isolated", "contending"):
+                line = Line(f"{one['operation']}, {kind}{_conditions(one, _of(records, 'contention'))}")
+                for part in one["parts"]:
+                    if part[kind] is not None:
+                        line.add(part["contending_clients"], part[kind]["mean"])
+                lines.append(line)
+                points = paper.CONTENTION_US[one["operation"]][kind]
+                lines.append(paper_line(f"{one['operation']}, {kind}, paper", points))
+    return lines_plot(
+        lines,
+        "Response time under contention, b=1, five clients",
+        "contending clients",
+        "microseconds (mean)",
+        log_y=True,
+    )
+
+
+def nfs(records: Sequence[Figures]) -> "Figure | None":
+    """Table 3."""
+    ours = [one for one in records if one["workload"] == "nfs"]
+    if not ours:
+        return None
+    names = [part["operation"] for part in ours[0]["parts"]]
+    groups: list[tuple[str, Sequence[float | None]]] = []
+    for one in ours[:4]:
+        values = {part["operation"]: part["latency_us"]["p50"] for part in one["parts"]}
+        groups.append((f"b={one['b']}{_conditions(one, ours)}, median", [values.get(name) for name in names]))
+    groups.append(("paper, b=1, mean", [paper.NFS_US.get(name) for name in names]))
+    return bars_plot(names, groups, "NFS procedures, response time", "microseconds")
+
+
+def postmark(records: Sequence[Figures]) -> "Figure | None":
+    """Table 4."""
+    series = _series(_of(records, "postmark"), _way)
+    lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
+    lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
+    return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
+
+
+def _way(one: Figures) -> str:
+    if one["variant"] == "direct":
+        return "straight at MetadataService"
+    return _variant(one).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
+
+
+def real_work(records: Sequence[Figures]) -> "Figure | None":
+    """Each step beside the passthrough, their mean, and what stays out of it."""
+    ours, mean = _of(records, "work"), "geometric mean"
+    cold = {part["operation"]: part["cold"] for one in ours for part in one["parts"]}
+    names = [*(name for name in cold if not cold[name]), mean, *(name for name in cold if cold[name])]
+    groups = []
+    for label, same in _series(ours, lambda one: f"b={one['b']}, {_way(one)}").items():
+        fullest = max(same, key=lambda one: len(one["parts"]))
+        shares = {part["operation"]: part["share_of_passthrough"] for part in fullest["parts"]}
+        if all(name in shares for name in cold if not cold[name]):  # a mean of fewer steps is not comparable
+            shares[mean] = fullest["share_of_passthrough"]
+        groups.append((label, [shares.get(name) for name in names]))
+    return bars_plot(names, groups, "Everyday programs", "share of a passthrough's speed") if ours else None
+
+
+def creates(records: Sequence[Figures]) -> "Figure | None":
+    """Creates in one directory, by the number of clients."""
+    lines = []
+    for label, same in _series(_of(records, "creates"), lambda one: f"b={one['b']}, {_way(one)}").items():
+        lines.append(Line(label))
+        for one in sorted(same, key=lambda one: one["clients"]):
+            lines[-1].add(one["clients"], one["ops_per_s"], [run["ops_per_s"] for run in one["runs"]])
+    return lines_plot(lines, "Creates in one directory", "clients", "creates/s")
+
+
+def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+    """The plot of one quantity that grows."""
+
+    def draw(records: Sequence[Figures]) -> "Figure | None":
+        ours = [one for one in records if (one["workload"], one["variant"]) == ("scale", quantity)]
+        lines: dict[str, Line] = {}
+        for one in ours:
+            for part in one.get("parts") or [one]:
+                name = part["operation"] + _conditions(one, ours)
+                line = lines.setdefault(name, Line(name))
+                spread = [value for run in part.get("runs", []) if (value := p50_us(run)) is not None]
+                line.add(one["size"], p50_us(part), spread)
+        return lines_plot(
+            lines.values(), f"Response time as the number of {label} grows", label, "microseconds (median)", log_x=True
+        )
+
+    return draw
+
+
+def sync(records: Sequence[Figures]) -> "Figure | None":
+    """Object sync and inline repair."""
+    ours = [one for one in records if one["workload"] == "sync"]
+    groups = [(name, [p50_us(part) for one in ours for part in one["parts"] if part["operation"] == name])
+              for name in ("first", "again")]  # fmt: skip
+    names = [f"{one['variant']}, b={one['b']}{_conditions(one, ours)}" for one in ours]
+    return bars_plot(names, groups, "The next increment, and one more when nothing is amiss", "microseconds (median)")
+
+
+def attack(work: str, title: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+    """The plot of what is left of one kind of work beside attackers."""
+
+    def draw(records: Sequence[Figures]) -> "Figure | None":
+        ours = [one for one in records if one["workload"] == "attack" and one["work"] == work and one["attackers"]]
+        names = list(dict.fromkeys(one["variant"] for one in ours))
+        groups = []
+        for level, same in _series(sorted(ours, key=lambda one: one["b"]), lambda one: f"b={one['b']}").items():
+            fewest = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers, reverse=True)}
+            most = {one["variant"]: one["goodput_share"] for one in sorted(same, key=_by_attackers)}
+            groups.append((f"{level}, fewest attackers", [fewest.get(name) for name in names]))
+            groups.append((f"{level}, most", [most.get(name) for name in names]))
+        return bars_plot(names, groups[:_GROUPS_MAX], f"Goodput beside attackers: {title}", "share of that without any")
+
+    return draw
+
+
+def _by_attackers(one: Figures) -> int:
+    return int(one["attackers"])
+
+
+def registers(records: Sequence[Figures]) -> "Figure | None":
+    """What an object costs over a register; Q/U is measured first, and so is the first line."""
+    ours = [one for one in records if one["workload"] == "registers"]
+    if not ours:
+        return None
+    series = _series(ours, _variant)
+
+    def lines(operations: tuple[str, str], get: Getter, best: bool = False) -> list[Line]:
+        return [
+            by_faults(label, [one for one in same if one["operation"] in operations], get, best=best)
+            for label, same in series.items()
+        ]
+
+    reads, writes = ("fetch", "read"), ("increment", "write")
+    panels = {
+        "fetch or read: median, microseconds": lines(reads, p50_us),
+        "increment or write: median, microseconds": lines(writes, p50_us),
+        "fetch or read: peak, operations/s": lines(reads, ops_per_s, best=True),
+        "increment or write: peak, operations/s": lines(writes, ops_per_s, best=True),
+        "servers": lines(reads, figure("n")),
+        "increment or write: kilobytes on the wire": lines(writes, kilobytes),
+    }
+    return panels_plot(panels, "A Q/U object beside registers", "malevolent servers tolerated")
+
+
+ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
+    "throughput": throughput,
+    "capacity": capacity,
+    "latency": latency,
+    "server-cpu": server_cpu,
+    "wire": wire,
+    "details": details,
+    "contention": contention,
+    "nfs": nfs,
+    "nfs-server": nfs_server,
+    "postmark": postmark,
+    "work": real_work,
+    "creates": creates,
+    "contents": contents,
+    "soak": soak,
+    "sync": sync,
+    "registers": registers,
+    "scale-names": scale("names", "names in a directory"),
+    "scale-objects": scale("objects", "objects"),
+    "scale-clients": scale("clients", "clients"),
+    "scale-updates": scale("updates", "updates of an object before"),
+    "attack-contested": attack("contested", "the counter attacked"),
+    "attack-own": attack("own", "counters of their own"),
+    "attack-files": attack("files", "PostMark's actions"),
+}
+"""Every plot, by the name of its file."""
+
+
+def plot(documents: Sequence[Figures], directory: Path) -> list[Path]:
+    """Draw what the documents have results for; the files that were written."""
+    require_matplotlib()
+    records = [one for document in documents for one in document["results"]]
+    written: list[Path] = []
+    for name, draw in ALL.items():
+        made = draw(records)
+        if made is not None:
+            written += save(made, directory / name)
+    return written

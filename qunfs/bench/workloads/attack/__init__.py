@@ -1,0 +1,1 @@
+"""Correct clients beside those of ``qunfs.adversary``: ``qunfs bench attack``; and beside a flood."""

@@ -1,0 +1,280 @@
+"""What correct clients get done beside malevolent clients and servers, as a share of what they do without them.
+
+Every run has a fresh counter to fight for and fresh correct clients: an attack may leave the one frozen for good, and
+the others warned.  These have used everything once before the attack begins.
+"""
+
+import contextlib
+import select
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from qunfs.adversary import attacks, malevolent, relentless
+from qunfs.adversary.malevolent_client import may_be_attacked
+from qunfs.bench.harness.clients import Clients, client_processes
+from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.replicas import configuration, observed
+from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of
+from qunfs.bench.system import System, temporary_replicas
+from qunfs.bench.workloads.attack.attacked_client import Task, Work
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
+from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster.file import text_of
+from qunfs.host import processes
+from qunfs.host.processes import tail_of
+from qunfs.protocol.model.errors import LocalError
+
+MODULE: Final = "qunfs.bench.workloads.attack.attacked_client"
+NONE: Final = "none"
+"""What the runs are called that the others are compared with."""
+OF_READERS: Final = "reader-"
+"""How the attacks of clients begin that may change nothing and whose root is squashed."""
+READERS_ROUNDS_PER_S: Final = 45.0
+"""As many repairs of one object as replicas allow such a client, and a few less."""
+READY_S: Final = 20.0
+END_S: Final = 5.0
+ANSWER_S: Final = 2.0
+"""How long replicas may take to say how they are: some liars never do, and who is flooded is late."""
+RUNS_WITHOUT: Final = 3
+"""Runs without attackers at least: all others are compared with their median."""
+SLACK_S: Final = 60.0
+"""What starting and looking at the servers may take in a run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Attack:
+    """A way to attack, by the name that users give it."""
+
+    name: str
+    kind: str
+    by_servers: bool
+    by_readers: bool = False
+
+    @property
+    def description(self) -> str:
+        """A line."""
+        if self.by_readers:
+            return f"The same as {self.kind}, by clients that may change nothing."
+        kinds: Mapping[str, object] = {**malevolent.KINDS, **relentless.KINDS} if self.by_servers else attacks.KINDS
+        return str(kinds[self.kind].__doc__).split("\n")[0]
+
+
+ATTACKS: Final[Mapping[str, Attack]] = {
+    attack.name: attack
+    for attack in (
+        *(Attack(kind, kind, by_servers=False) for kind in attacks.KINDS),
+        *(Attack(f"{OF_READERS}{kind}", kind, by_servers=False, by_readers=True) for kind in attacks.OF_READERS),
+        *(Attack(kind, kind, by_servers=True) for kind in relentless.KINDS),
+        *(Attack(kind, kind, by_servers=True) for kind in malevolent.KINDS),
+    )
+}
+USUAL: Final = tuple(name for name in ATTACKS if name not in malevolent.KINDS)
+"""Those that never relent."""
+
+
+def plan(b: int, chosen: Sequence[Attack], attackers: Sequence[int]) -> list[tuple[Attack | None, int]]:
+    """What to measure at a level of faults, in this order: nobody attacks, clients do, as many servers lie as may."""
+    by_clients = [(attack, count) for attack in chosen if not attack.by_servers for count in attackers]
+    return [(None, 0), *by_clients, *((attack, b) for attack in chosen if attack.by_servers)]
+
+
+@contextlib.contextmanager
+def battlefield(
+    b: int, correct: int, attackers: int, durability: str, place: Path | None, on_step: Tell
+) -> Iterator["tuple[System, Servers]"]:
+    """A system that may be attacked: so many correct clients, malevolent ones, and as many of these that only read."""
+
+    def amend(made: Cluster) -> Cluster:
+        first_reader = correct + attackers
+        readers = [
+            replace(client, rights="ro", squash="root", uids=(1000, 1000), gids=(1000, 1000))
+            for client in made.clients[first_reader:]
+        ]
+        changed = replace(made, clients=(*made.clients[:first_reader], *readers))
+        (made.directory / FILE_NAME).write_text(text_of(changed))
+        may_be_attacked(changed)
+        return changed
+
+    clients = correct + 2 * attackers
+    with (
+        temporary_replicas(b, durability, place, on_step, clients=clients, amend=amend) as system,
+        observed(system) as servers,
+    ):
+        servers.answer_seconds_max = ANSWER_S
+        yield system, servers
+
+
+class Battles:
+    """The correct clients of a system are measured beside one attack after the other."""
+
+    def __init__(self, system: System, servers: Servers, correct: int, timing: Timing, tell: Tell) -> None:
+        self._system, self._servers, self._timing, self._tell = system, servers, timing, tell
+        self._correct = correct
+        self._runs = 0
+        self._lying = False
+        """Whether some replicas lie, or may."""
+        self._without: dict[Work, Figures] = {}
+
+    def measure(self, attack: Attack | None, attackers: int) -> list[Figures]:
+        """The records of each kind of work beside so many attackers; to begin with, those without any (None, 0).
+
+        Of these there are more runs, and the first does not count: fresh replicas are slower.
+        """
+        repeat = self._timing.repeat if attack is not None else max(RUNS_WITHOUT, self._timing.repeat)
+        runs: dict[Work, list[Figures]] = {work: [] for work in Work}
+        name = NONE if attack is None else attack.name
+        for _ in range(repeat + (attack is None)):
+            with self._battle(attack, attackers) as (clients, pids):
+                for work in Work:
+                    clients.tell({"work": work})
+                    runs[work].append(self._run(clients, pids, f"b={self._system.cluster.b}, {name}, {work}"))
+        return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
+
+    def _run(self, clients: Clients, attackers: Sequence[int], what: str) -> Figures:
+        on_progress = progress_of(what, self._timing, self._tell)
+        figures, together = loops(self._servers, clients, self._timing, on_progress, attackers)
+        waits = [*together.latencies_ns, *(late for each in together.overdue_ns for late in each)]
+        return {**figures, "latency_us": summary(waits)}
+
+    def _record(self, name: str, attackers: int, work: Work, runs: list[Figures]) -> Figures:
+        count = 1 if work is Work.FILES else self._correct
+        operation = "transaction" if work is Work.FILES else "increment"
+        made = configuration(
+            self._system, "attack", operation=operation, variant=name, clients=count, processes=count
+        )  # fmt: skip
+        one = record(made, runs, work=str(work), attackers=attackers)
+        return {**one, **shares(one, self._without.setdefault(work, one))}
+
+    # ---- both sides
+
+    @contextlib.contextmanager
+    def _battle(self, attack: Attack | None, attackers: int) -> Iterator[tuple[Clients, Sequence[int]]]:
+        """Correct clients that have used everything once, and an attack that has begun since; processes of that."""
+        self._runs += 1
+        if attack is not None and attack.by_servers:
+            begun = self._system.scratch / f"begun-{self._runs}"
+            self._let_lie(attack, begun, attackers)
+            with self._correct_clients() as clients:
+                begun.touch()
+                yield clients, ()
+            return
+        if self._lying:
+            self._restart(range(self._system.cluster.b), [], processes.SERVE)
+            self._lying = False
+        with self._correct_clients() as clients:
+            if attack is None:
+                yield clients, ()
+                return
+            names = self._keys_of(attack, attackers)
+            with malevolent_clients(self._system, attack, names, self._contested, self._seconds_max) as pids:
+                yield clients, pids
+
+    def _keys_of(self, attack: Attack, attackers: int) -> list[str]:
+        """The clients that attack."""
+        names = [client.name for client in self._system.cluster.clients[self._correct :]]
+        return names[len(names) // 2 * attack.by_readers :][:attackers]
+
+    @property
+    def _contested(self) -> int:
+        """The counter of this run that is fought for.
+
+        Like all that the correct clients use it prefers the first servers, which are those that lie.
+        """
+        n = self._system.cluster.n
+        return (FIRST_COUNTER // n + 1 + self._runs * (1 + self._correct)) * n
+
+    @property
+    def _seconds_max(self) -> float:
+        """When attackers end by themselves, should nobody stop them."""
+        return len(Work) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
+
+    def _correct_clients(self) -> contextlib.AbstractContextManager[Clients]:
+        made, first = self._system.cluster, self._contested
+        tasks = [
+            Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, has_files=i == 0)
+            for i in range(self._correct)
+        ]
+        return client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch)
+
+    def _let_lie(self, attack: Attack, begun: Path, count: int) -> None:
+        """Have the first servers lie, where they can from when ``begun`` exists."""
+        arguments = ["--kind", attack.kind]
+        if attack.kind in relentless.KINDS:
+            arguments += ["--once", str(begun)]
+        self._restart(range(count), arguments, "qunfs.adversary.malevolent")
+        self._lying = True
+
+    def _restart(self, servers: range, arguments: Sequence[str], module: str) -> None:
+        made = self._system.cluster
+        processes.stop(made, servers)
+        processes.start_and_wait(made, servers, [*arguments, *self._system.arguments], module=module)
+        self._servers.ask()  # which waits for them
+
+
+def shares(one: Figures, without: Figures) -> Figures:
+    """Goodput and waits against those without attackers; None where there is nothing to compare with."""
+
+    def share(value: float, of: float) -> float | None:
+        return significant(value / of) if of else None
+
+    latency, usual = one["latency_us"], without["latency_us"]
+    return {
+        "goodput_share": share(one["ops_per_s"], without["ops_per_s"]),
+        "p99_share": share(latency["p99"], usual["p99"]),
+        "longest_wait_share": share(latency["max"], usual["max"]),
+    }
+
+
+# ---- processes of malevolent clients
+
+
+@contextlib.contextmanager
+def malevolent_clients(
+    system: System, attack: Attack, names: Sequence[str], target: int, seconds_max: float
+) -> Iterator[list[int]]:
+    """All of these attack a counter during the block; their process numbers.
+
+    Raises LocalError when one does not begin, or has ended before its time.
+    """
+    started: list[subprocess.Popen[bytes]] = []
+    log = system.scratch / "attackers.log"
+    try:
+        for name in names:
+            command = [sys.executable, "-m", "qunfs.adversary.malevolent_client", str(system.cluster.directory)]
+            command += ["--client", name, "--kind", attack.kind, "--target", str(target)]
+            command += ["--seconds", str(seconds_max)]
+            command += ["--rate", str(READERS_ROUNDS_PER_S)] if attack.by_readers else []
+            with log.open("ab") as errors:
+                started.append(
+                    subprocess.Popen(
+                        command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors,
+                        start_new_session=True, cwd="/",
+                    )
+                )  # fmt: skip
+        for one in started:
+            if _line(one, READY_S) is None:
+                raise LocalError(f"an attacker does not begin: {tail_of(log)}; try fewer --attackers")
+        yield [one.pid for one in started]
+        if any(one.poll() is not None for one in started):
+            raise LocalError(f"an attacker ended before its time: {tail_of(log)}; try shorter --seconds")
+    finally:
+        for one in started:
+            one.terminate()
+        for one in started:
+            try:
+                one.communicate(timeout=END_S)
+            except subprocess.TimeoutExpired:
+                one.kill()
+                one.communicate()
+
+
+def _line(one: "subprocess.Popen[bytes]", seconds_max: float) -> bytes | None:
+    """The first line that a process says; None when it says none in time."""
+    assert one.stdout is not None
+    ready, _, _ = select.select([one.stdout], [], [], seconds_max)
+    return (one.stdout.readline() or None) if ready else None

@@ -1,0 +1,21 @@
+"""The plot of the ratios."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from qunfs.bench.harness.drawing import Figures, bars_plot
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+
+def contents(records: Sequence[Figures]) -> "Figure | None":
+    """None if there are no records of it."""
+    groups: dict[str, dict[str, float]] = {}
+    for one in records:
+        if one["workload"] == "contents" and "ratio" in one:
+            ratios = groups.setdefault(f"b={one['b']}, durability {one['durability']}", {})
+            ratios[f"{one['operation']} ({one['unit']})"] = one["ratio"]
+    names = list(dict.fromkeys(name for ratios in groups.values() for name in ratios))
+    bars = [(label, [ratios.get(name) for name in names]) for label, ratios in groups.items()]
+    return bars_plot(names, bars, "Replicated contents", "ratio to the baseline")

@@ -1,0 +1,59 @@
+"""What small writes take on the block servers, merges included, before any garbage is collected."""
+
+import os
+import random
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.bench.harness.document import Figures, per
+from qunfs.bench.workloads.contents import files
+from qunfs.bench.workloads.contents.stage import Stage
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.cluster import Cluster
+
+_LINE_BYTES: Final = 100
+_PAGE_BYTES: Final = 4096
+_PAGES_PER_BLOCK: Final = 64
+"""Written into each on average, so that its stack is merged several times."""
+_ANSWER_S_MAX: Final = 60.0
+
+
+def room(stage: Stage) -> list[Figures]:
+    """Against the written bytes, once for each copy.  Both kinds of write go to one large file."""
+    path, count = stage.replicated.mountpoint / "changed", stage.plan.transactions
+    files.write(path, files.noise(stage.plan.file_mib))
+    size = path.stat().st_size
+    lines = range(size, size + count * _LINE_BYTES, _LINE_BYTES)
+    span = min(size, count * BLOCK_BYTES // _PAGES_PER_BLOCK)
+    pages = random.Random(stage.number).choices(range(0, span, _PAGE_BYTES), k=count)  # noqa: S311 - no secret
+    return [
+        *_measure(stage, "append of 100 bytes", path, lines, _LINE_BYTES),
+        *_measure(stage, "page of 4 KiB in place", path, pages, _PAGE_BYTES),
+    ]
+
+
+def _measure(stage: Stage, operation: str, path: Path, offsets: Sequence[int], length: int) -> list[Figures]:
+    def write() -> None:
+        for offset in offsets:
+            with path.open("r+b", buffering=0) as file:
+                os.pwrite(file.fileno(), os.urandom(length), offset)
+
+    stage.step(operation)
+    before = trio.run(_stored, stage.replicated.cluster)
+    run = stage.timed(len(offsets), write)
+    stored, written = trio.run(_stored, stage.replicated.cluster) - before, stage.plan.copies * length
+    ours = {**run, "figure": per(stored, len(offsets)), "ratio": per(stored, len(offsets) * written)}
+    plain = {"figure": written, "disturbed": run["disturbed"]}
+    return stage.records(operation, "bytes stored", {"all servers": ours, "copies of its bytes": plain})
+
+
+async def _stored(cluster: Cluster) -> int:
+    blocks = BlockClient(cluster, cluster.clients[0].name)
+    async with blocks.running():
+        with trio.move_on_after(_ANSWER_S_MAX):
+            return sum([(await blocks.usage(server)).bytes for server in range(cluster.n)])
+    raise TimeoutError("a block server does not say how much it stores")

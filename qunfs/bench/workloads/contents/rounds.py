@@ -1,0 +1,68 @@
+"""The parts in their order, round after round."""
+
+import contextlib
+import shutil
+import tempfile
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.rounds import in_rounds
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.system import temporary_directory
+from qunfs.bench.workloads.contents import large, room, small, writing
+from qunfs.bench.workloads.contents.files import MIB
+from qunfs.bench.workloads.contents.stage import Plan, Stage
+from qunfs.protocol.model.errors import LocalError
+
+PARTS: Final = {
+    "against": small.against,
+    "postmark": small.postmark,
+    "write": large.write,
+    "read": large.read,
+    "cached": large.cached,
+    "latency": writing.latency,
+    "room": room.room,
+    "memory": writing.memory,
+}
+_SPARE_MIB: Final = 512
+"""For replicas, and for what block servers leave free."""
+_SMALL_FILES_PER_MIB: Final = 100
+_SMALL_WRITES_PER_MIB: Final = 20
+
+
+def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
+    """A sentence on how much of the disk is going to be used.  Raises LocalError if that is not free."""
+    copies = {"write": 2 * plan.copies, "read": plan.copies + 2, "cached": plan.copies + 2, "latency": plan.copies}
+    in_round = plan.file_mib * sum(copies.get(part, 0) for part in parts)
+    in_round += plan.copies * (plan.files + plan.transactions) // _SMALL_FILES_PER_MIB
+    if "room" in parts:
+        in_round += plan.copies * (plan.file_mib + plan.transactions // _SMALL_WRITES_PER_MIB)
+    stream = plan.copies * plan.stream_mib if "memory" in parts else 0
+    needed = (1.02 * max(in_round, stream) + _SPARE_MIB) * MIB  # blocks have headers
+    place = place or Path(tempfile.gettempdir())
+    try:
+        free = shutil.disk_usage(place).free
+    except OSError as error:
+        raise LocalError(f"{place}: {error.strerror}; choose another place") from error
+    told = f"this takes up to {needed / 1e9:.1f} GB in {place}, where {free / 1e9:.1f} GB are free"
+    if needed > free:
+        raise LocalError(f"{told}: lower --stream-mib or --file-mib, or choose another place with --in")
+    return told
+
+
+def measure(
+    plan: Plan, parts: Collection[str], repeat: int, place: Path | None, step: Tell, progress: Tell
+) -> list[Figures]:
+    """Records in pairs, each baseline second.  Memory is measured once, on a mount that has done nothing else."""
+
+    def turn(names: list[str], number: int) -> list[Figures]:
+        with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
+            stage = Stage(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
+            return [one for name in names for one in PARTS[name](stage)]
+
+    repeated = [name for name in PARTS if name in parts and name != "memory"]
+    records = in_rounds(repeat, [(", ".join(repeated), partial(turn, repeated))], step) if repeated else []
+    return records + (in_rounds(1, [("memory", partial(turn, ["memory"]))], step) if "memory" in parts else [])

@@ -1,0 +1,74 @@
+"""The parts with small files: PostMark."""
+
+import subprocess
+import sys
+from functools import partial
+
+from qunfs.bench.harness import mounting
+from qunfs.bench.harness.document import Figures, read
+from qunfs.bench.system import System, processes_of
+from qunfs.bench.workloads.contents.stage import Stage
+from qunfs.bench.workloads.postmark import mounted
+from qunfs.protocol.model.errors import LocalError
+
+
+class _Servers(mounting.NoServers):
+    """Replicas and block servers, of which only the processor time is read."""
+
+    def __init__(self, pids: list[int]) -> None:
+        self._pids = pids
+
+    def pids(self) -> list[int]:
+        return self._pids
+
+    def ask(self) -> list[None]:
+        return [None] * len(self._pids)
+
+
+def postmark(stage: Stage) -> list[Figures]:
+    """With replicated contents against local ones."""
+    systems = {"replicated": stage.replicated, "local": stage.local}
+    return stage.race("PostMark", "transactions/s", {name: partial(_on, stage, one) for name, one in systems.items()})
+
+
+def _on(stage: Stage, system: System) -> Figures:
+    servers = set(processes_of(system.directory)) - set(processes_of(system.directory, "mount"))
+    one = mounted.on_mount(
+        system,
+        _Servers(list(servers)),
+        size=(stage.plan.files, stage.plan.transactions),
+        repeat=1,
+        attempts=1,
+        watch=lambda progress: stage.progress(f"PostMark: {progress.phase}, {progress.seconds:.0f} s"),
+        tell=stage.progress,
+    )
+    return _known(one)
+
+
+def against(stage: Stage) -> list[Figures]:
+    """With local contents against another program.  Each runs its own ``bench postmark``."""
+    programs = {"this program": [sys.executable, "-m", "qunfs.cli.main"], "other program": [str(stage.plan.against)]}
+    sides = {name: partial(_by, stage, program) for name, program in programs.items()}
+    return stage.race("PostMark, local contents", "transactions/s", sides)
+
+
+def _by(stage: Stage, program: list[str]) -> Figures:
+    plan, result = stage.plan, stage.directory / "postmark.json"
+    result.unlink(missing_ok=True)
+    command = [*program, "bench", "postmark", f"--faults={plan.b}", f"--durability={plan.durability}", "--attempts=1"]
+    command += [f"--files={plan.files}", f"--transactions={plan.transactions}"]
+    command += [f"--in={stage.directory}", f"--json={result}"]
+    done = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
+    )
+    if done.returncode or not result.exists():
+        said = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"
+        raise LocalError(f"{program[0]} could not run PostMark: {said}")
+    made = read(result)
+    return _known(made["results"][0]) | {name: made["versions"].get(name) for name in ("commit", "compiled")}
+
+
+def _known(one: Figures) -> Figures:
+    """The figures of a record that need no counters of servers."""
+    names = ("seconds", "operations", "ops_per_s", "client_cpu_us_per_op", "server_cpu_us_per_op")
+    return {name: one[name] for name in (*names, "foreign_cpu", "stolen_cpu", "disturbed")}

@@ -1,0 +1,78 @@
+"""The parts that watch something else while a mount writes at full speed."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final
+
+from qunfs.bench.harness.document import Figures, per, significant
+from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.processor import rss_bytes
+from qunfs.bench.workloads.contents import files
+from qunfs.bench.workloads.contents.stage import Stage
+from qunfs.host import mounts
+
+_PAUSE_S: Final = 0.002
+"""Between getattrs.  Without it they would slow the writer, and most would fall into its quiet moments."""
+_IDLE_S_PER_MIB: Final = 0.002
+"""The idle cluster is watched for about as long as the file takes."""
+_WARM_UP: Final = 50
+
+
+def latency(stage: Stage) -> list[Figures]:
+    """Getattrs of another client, each of which goes to the replicas, against the same on an idle cluster."""
+    pieces = list(files.noise(stage.plan.file_mib))
+    write = partial(files.write, stage.replicated.mountpoint / "load", pieces)
+    rest = partial(time.sleep, len(pieces) * _IDLE_S_PER_MIB)
+    with stage.other_mount("attr_timeout=0") as top, (top / "watched").open("wb") as file:
+        for _ in range(_WARM_UP):
+            os.fstat(file.fileno())
+        sides = {
+            "beside a writer": partial(_getattrs, stage, file.fileno(), len(pieces), write),
+            "idle": partial(_getattrs, stage, file.fileno(), 0, rest),
+        }
+        runs = stage.in_turns("getattr", sides)
+    busy, idle = runs.values()
+    busy["ratio"] = per(busy["figure"], idle["figure"])
+    return stage.records("getattr", "us, p50", runs)
+
+
+def _getattrs(stage: Stage, fd: int, mib: int, meanwhile: Callable[[], None]) -> Figures:
+    latencies_ns: list[int] = []
+
+    def watch() -> None:
+        with ThreadPoolExecutor(1) as pool:
+            work = pool.submit(meanwhile)
+            while not latencies_ns or not work.done():
+                time.sleep(_PAUSE_S)
+                began = time.perf_counter_ns()
+                os.fstat(fd)
+                latencies_ns.append(time.perf_counter_ns() - began)
+            work.result()
+
+    run = stage.timed(mib, watch)
+    seen = summary(latencies_ns)
+    return {**run, "latency_us": seen, "figure": seen["p50"]}
+
+
+def memory(stage: Stage) -> list[Figures]:
+    """The mount's peak over a very large file, against its peak over the first tenth."""
+    system, mib = stage.replicated, stage.plan.stream_mib
+    (mount,) = mounts.records(system.cluster)
+    peaks = [0.0] * 10
+
+    def watched() -> Iterator[bytes]:
+        for done, piece in enumerate(files.noise(mib)):
+            yield piece
+            tenth = done * 10 // mib
+            peaks[tenth] = max(peaks[tenth], significant(rss_bytes(mount.pid) / 1e6))
+            if done % 64 == 0:
+                stage.progress(f"{done:,} of {mib:,} MiB written; the mount takes {peaks[tenth]:.0f} MB")
+
+    stage.step(f"writing {mib:,} MiB")
+    run = stage.timed(mib, partial(files.write, system.mountpoint / "stream", watched()))
+    whole = {**run, "figure": max(peaks), "ratio": per(max(peaks), peaks[0]), "peaks_mb": peaks}
+    first = {"figure": peaks[0], "disturbed": run["disturbed"]}
+    return stage.records("memory of the mount", "MB, peak", {"whole file": whole, "first tenth": first})

@@ -1,0 +1,1 @@
+"""Work on counters and registers: ``qunfs bench counter``, ``contention``, ``registers`` and ``sync``."""

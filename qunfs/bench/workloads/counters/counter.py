@@ -1,0 +1,130 @@
+"""The counter benchmark: closed loops on counters of their own or shared ones (paper section 4.2, Figure 4)."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass
+from typing import Final
+
+import msgpack
+
+from qunfs.bench.harness.clients import Together, client_processes
+from qunfs.bench.harness.document import Figures, record
+from qunfs.bench.harness.replicas import Replicas, configuration
+from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.system import System
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task, fetch_of
+from qunfs.protocol.model.errors import LocalError
+
+MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
+LOOPS_PER_PROCESS: Final = 32
+"""More loops than this go to further processes: one that is always busy measures itself."""
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """What clients do: so many closed loops, in so many processes."""
+
+    clients: int
+    processes: int = 0
+    """0: as few as :data:`LOOPS_PER_PROCESS` allows."""
+    operation: str = "increment"
+    uncached: bool = False
+    spread: int = 1
+    lead: int = 0
+    variant: str = "normal"
+    workload: str = "counter"
+    module: str = MODULE
+    """What each client process runs."""
+    shared: int = 0
+    """How many counters the loops share; 0: each has its own."""
+
+    def deal(self, counters: Sequence[int]) -> list[int]:
+        """The counter of each loop.  Neighbours share one, and they run in different processes if there are several."""
+        return [counters[i * len(counters) // self.clients] for i in range(self.clients)]
+
+    @property
+    def counter_count(self) -> int:
+        """How many counters the loops start on."""
+        return min(self.clients, self.shared or self.clients)
+
+    @property
+    def process_count(self) -> int:
+        """In how many processes the loops run."""
+        return min(self.clients, self.processes or -(-self.clients // LOOPS_PER_PROCESS))
+
+
+def counters_of(load: Load, n: int) -> list[int]:
+    """The first counter of each loop; their preferred quorums are spread over the servers as evenly as it goes."""
+    first, apart = (FIRST_COUNTER // n + 1) * n, (load.spread // n + 2) * n
+    return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
+
+
+def checked(
+    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
+) -> Figures:
+    """The figures of a run.  Raises LocalError unless shared counters grew by the increments that were acknowledged."""
+    if not load.shared:
+        return run()[0]
+
+    def total() -> int:
+        assert isinstance(servers, Replicas), "only those can be asked for values"
+        return sum(int(msgpack.unpackb(servers.query(fetch_of(counter)).value)) for counter in set(counters))
+
+    before = total()
+    figures, ended = run()
+    grown, expected = total() - before, ended.done if load.operation == "increment" else 0
+    if grown != expected:
+        raise LocalError(f"the counters grew by {grown} after {expected} increments")
+    return {**figures, "counters": load.counter_count}
+
+
+def tasks_of(system: System, load: Load) -> list[Task]:
+    """What each client process is told."""
+    counters = counters_of(load, system.cluster.n)
+    names = [client.name for client in system.cluster.clients]
+    shares = [tuple(counters[first :: load.process_count]) for first in range(load.process_count)]
+    return [
+        Task(
+            str(system.cluster.directory), names[i % len(names)], share, load.operation,
+            load.spread, load.lead, load.uncached,
+        )
+        for i, share in enumerate(shares)
+    ]  # fmt: skip
+
+
+def measure(
+    system: System, servers: Servers, load: Load, timing: Timing, tell: Tell, tasks: Sequence[Figures] = ()
+) -> Figures:
+    """The record of one load on a system that runs; ``tell`` is told how far it is.
+
+    ``tasks``: what the client processes are told, where the load's module is not the counters'.
+    """
+    what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
+    tasks, counters = tasks or [asdict(task) for task in tasks_of(system, load)], counters_of(load, system.cluster.n)
+    tell(f"{what}: starting")
+    with client_processes(load.module, tasks, system.scratch) as clients:
+
+        def once(number: int) -> Figures:
+            on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
+            return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
+
+        runs = repeated(once, timing.repeat, timing.attempts, tell)
+    made = configuration(
+        system, load.workload, operation=load.operation, variant=load.variant,
+        clients=load.clients, processes=load.process_count,
+    )  # fmt: skip
+    return record(made, runs)
+
+
+def peak(records: Sequence[Figures]) -> Figures:
+    """The record of the number of clients that got most done."""
+    return max(records, key=lambda one: float(one["ops_per_s"]))
+
+
+def tell_of(one: Figures) -> str:
+    """A record in a line."""
+    plural = "es" if one["operation"] == "fetch" else "s"
+    return (
+        f"b={one['b']}, {one['clients']} clients: {one['ops_per_s']:,.0f} {one['operation']}{plural}/s, "
+        f"p50 {one['latency_us']['p50']:,.0f} us, "
+        f"busiest server {one['server_cpu_us_per_request']['max']:,.0f} us/request"
+    )

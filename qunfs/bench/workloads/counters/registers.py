@@ -1,0 +1,46 @@
+"""The register benchmark: each variant's read and write beside Q/U's fetch and increment, on the same processes."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict
+from typing import Final
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.system import System
+from qunfs.bench.workloads.counters.counter import Load, measure, tasks_of
+from qunfs.bench.workloads.counters.register_client import Task, measured_variants
+
+WORKLOAD: Final = "registers"
+OBJECTS: Final = "Q/U"
+"""In place of a variant's name."""
+
+
+def loads(f: int, client_counts: Sequence[int]) -> Iterator[Load]:
+    """What is measured at one level of faults; what is compared comes close together."""
+    for clients in client_counts:
+        for of_objects, of_registers in (("fetch", ("read", "first read")), ("increment", ("write",))):
+            yield Load(clients, operation=of_objects, variant=OBJECTS, workload=WORKLOAD)
+            for operation in of_registers:
+                for name, variant in measured_variants(f).items():
+                    if variant.self_verifying or operation != "first read":
+                        yield Load(
+                            clients,
+                            operation=operation,
+                            variant=name,
+                            workload=WORKLOAD,
+                            module="qunfs.bench.workloads.counters.register_client",
+                        )
+
+
+def measure_load(system: System, servers: Servers, load: Load, timing: Timing, tell: Tell) -> Figures:
+    """The record of one of these loads."""
+    if load.variant == OBJECTS:
+        return measure(system, servers, load, timing, tell)
+    variant = measured_variants(system.cluster.b)[load.variant]
+    tasks = [
+        Task(each.cluster, each.client, each.counters, load.variant, load.operation) for each in tasks_of(system, load)
+    ]
+    made = measure(system, servers, load, timing, tell, [asdict(task) for task in tasks])
+    for figures in (made, *made["runs"]):
+        figures["projected_ops_per_s"] = None  # it assumes Q/U's quorums
+    return {**made, "n": variant.n, "q": variant.read_quorum(), "theta": variant.theta}

@@ -1,0 +1,101 @@
+"""A client process of the sync benchmark.
+
+Each counter is worked on once per part: what it costs the first time is what is measured.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from qunfs.bench.harness import closed_loop
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.metered_service import Bench, Parts, open_bench
+from qunfs.bench.harness.metered_service import Task as ServiceTask
+from qunfs.bench.harness.replicas import ask_all
+from qunfs.bench.workloads.counters.counter_client import increment_of, loop_of
+from qunfs.driver.client import QuClient
+from qunfs.protocol.model.errors import LocalError
+
+CUT_OFF: Final = "cut off"
+"""What the process says when it wants replicas killed; it goes on when it is told anything."""
+POLL_S: Final = 0.02
+PARTIAL_SECONDS_MAX: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True)
+class Task:
+    """``work``: increment all counters, leave partial updates of them, or measure the first access to each."""
+
+    cluster: str
+    client: str
+    work: str
+    counters: tuple[int, ...]
+    running: tuple[int, ...] = ()
+    """The replicas that are to accept partial updates."""
+
+
+async def run(fields: dict[str, Any]) -> None:
+    """Do the task."""
+    task = Task(**fields)
+    async with open_bench(ServiceTask(task.cluster, task.client, task.work)) as bench:
+        result: Figures = {}
+        if task.work == "increment":
+            await _increment_all(bench.core, task)
+        elif task.work == "partial":
+            await _leave_partial(bench.core, task, bench.n)
+        else:
+            result = await _measure(bench, task)
+        closed_loop.say({"result": result})
+
+
+def _increments(core: QuClient, task: Task) -> Iterator[closed_loop.Operation]:
+    return (loop_of(core, counter, "increment", uncached=True) for counter in task.counters)
+
+
+async def _increment_all(core: QuClient, task: Task) -> None:
+    async with trio.open_nursery() as nursery:
+        for increment in _increments(core, task):
+            nursery.start_soon(increment)
+
+
+async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
+    """Have updates accepted by the replicas that run, too few for a quorum, and give up."""
+    await _increment_all(core, task)
+    before = await ask_all(core, n)
+    closed_loop.say({"step": CUT_OFF})
+    await trio.to_thread.run_sync(sys.stdin.readline)
+    async with trio.open_nursery() as nursery:
+        for counter in task.counters:
+            nursery.start_soon(core.update, increment_of(counter))
+        with trio.move_on_after(PARTIAL_SECONDS_MAX) as waiting:
+            while not _all_accepted(before, await ask_all(core, n), task):  # noqa: ASYNC110 - they are elsewhere
+                await trio.sleep(POLL_S)
+        if waiting.cancelled_caught:
+            raise LocalError(f"the replicas have not accepted the updates after {PARTIAL_SECONDS_MAX:.0f} s")
+        nursery.cancel_scope.cancel()
+
+
+def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool:
+    for server in task.running:
+        early, late = before[server], now[server]
+        if early is None or late is None or late["method"] - early["method"] < len(task.counters):
+            return False
+    return True
+
+
+async def _measure(bench: Bench, task: Task) -> Figures:
+    """The first increment of each counter, and another one as it is when nothing is amiss."""
+    parts = Parts(bench)
+    for name in ("first", "again"):
+        await parts.measure({"operation": name}, _increments(bench.core, task))
+    return parts.figures()
+
+
+main = partial(closed_loop.main, run)
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,1 @@
+"""Work at MetadataService: ``qunfs bench nfs``, ``postmark --direct`` and ``creates``."""

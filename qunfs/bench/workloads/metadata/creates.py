@@ -1,0 +1,83 @@
+"""Creates in one directory by few and by many: processes through a mount, and loops straight at MetadataService."""
+
+import os
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from functools import partial
+from typing import Final
+
+from qunfs.bench.harness.clients import client_processes
+from qunfs.bench.harness.document import Figures, per, record
+from qunfs.bench.harness.mounting import NOT_COUNTED, fsync_directory, mounted_with, traffic
+from qunfs.bench.harness.processor import cpu_s
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
+from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
+from qunfs.bench.system import System
+from qunfs.bench.workloads.metadata.creates_client import Task
+from qunfs.protocol.model.errors import LocalError
+
+MODULE: Final = "qunfs.bench.workloads.metadata.creates_client"
+DIRECT: Final = "direct"
+
+
+class Creates:
+    """The benchmark on a system that is not mounted.  Every run has a new directory."""
+
+    def __init__(self, system: System, servers: Servers, timing: Timing, step: Tell, tell: Tell) -> None:
+        self._system, self._servers, self._timing, self._step, self._tell = system, servers, timing, step, tell
+        self._created: dict[str, int] = {}
+        """How many names each directory must have."""
+
+    def in_turns(self, variants: Mapping[str, str], counts: Sequence[int]) -> list[Figures]:
+        """A record for each number of clients, with each variant's mount options and direct.  Raises LocalError."""
+        ways = {**variants, DIRECT: None}
+        turns = [(variant, partial(self._turn, variant, options, counts)) for variant, options in ways.items()]
+        records = in_rounds(self._timing.repeat, turns, self._step)
+        self._check()
+        return records
+
+    def _turn(self, variant: str, options: str | None, counts: Sequence[int], number: int) -> list[Figures]:
+        records: list[Figures] = []
+        for count in counts:
+            self._step(f"{variant}, creates by {count}, round {number} of {self._timing.repeat}")
+            once = partial(self._direct, count) if options is None else partial(self._mounted, count, options)
+            run = undisturbed(once, self._timing.attempts, self._tell)
+            set_ratio("speedup", run, records[0] if records else run)
+            load = {"clients": count, "processes": 1 if options is None else count}
+            made = configuration(self._system, "creates", operation="create", variant=variant, **load)
+            records.append(record(made, [run]))
+        return records
+
+    def _direct(self, count: int) -> Figures:
+        name = secrets.token_hex(8)
+        return self._run(name, [Task(name, str(self._system.cluster.directory), count)])
+
+    def _mounted(self, count: int, options: str) -> Figures:
+        """The processes know nothing of requests: those and the mount's time are taken with the warm-up."""
+        directory, servers = self._system.mountpoint / secrets.token_hex(8), self._servers
+        with mounted_with(self._system, options) as serving:
+            directory.mkdir()
+            before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving))
+            figures = self._run(directory.name, [Task(str(directory))] * count, serving)
+            fsync_directory(directory)
+            totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+            totals["client_cpu_us"] = (sum(map(cpu_s, serving)) - before_s) * 1e6
+        costs = {f"{name}_per_op": per(total, self._created[directory.name]) for name, total in totals.items()}
+        return {**figures, **costs, **NOT_COUNTED}
+
+    def _run(self, name: str, tasks: Sequence[Task], serving: Sequence[int] = ()) -> Figures:
+        on_progress = progress_of("creates", self._timing, self._tell)
+        with client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch) as clients:
+            figures, ended = loops(self._servers, clients, self._timing, on_progress, serving)
+        self._created[name] = ended.done
+        return figures
+
+    def _check(self) -> None:
+        self._step("counting the names through a new mount")
+        with blamed_on("the final check"), mounted_with(self._system, ""):
+            for name, created in self._created.items():
+                listed = len(os.listdir(self._system.mountpoint / name))
+                if listed != created:
+                    raise LocalError(f"a directory lists {listed} names after {created} creates")

@@ -1,0 +1,51 @@
+"""Names in a directory that has many: what each costs, whatever is there already."""
+
+from functools import partial
+from typing import Final
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.metered_service import WARM_UP, Bench, Parts, sound, step
+from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+
+PAGE_BYTES: Final = 4096
+OLD: Final = b"old-"
+"""What the names begin with that are there before."""
+
+
+async def run_creations(bench: Bench) -> Figures:
+    """CREATE, LOOKUP, one page of READDIR and REMOVE of fresh names in a directory; each of them is a part."""
+    count, warm_up = bench.task.count, max(1, int(bench.task.count * WARM_UP))
+    parts = Parts(bench)
+    made: dict[int, nfs_fh3] = {}
+    service, who, directory = bench.service, bench.credentials, bench.task.directory
+
+    async def create(i: int) -> None:
+        result = await service.create(who, directory, b"new-%d" % i, createmode3.GUARDED, sattr3(mode=0o644))
+        sound(result.status, "CREATE")
+        made[i] = result.obj
+
+    async def lookup(i: int) -> None:
+        sound((await service.lookup(who, directory, b"new-%d" % i)).status, "LOOKUP")
+
+    async def readdir(_: int) -> None:
+        page = await service.readdir(who, directory, 0, COOKIE_VERIFIER, PAGE_BYTES)
+        sound(page.status, "READDIR")
+        if not any(entry.name.startswith(OLD) for entry in page.entries):
+            raise LocalError("the directory does not list the names that were written into it")
+
+    async def remove(i: int) -> None:
+        sound((await service.remove(who, directory, b"new-%d" % i, made[i])).status, "REMOVE")
+
+    for operation in (create, lookup, readdir, remove):
+        step(operation.__name__)
+        for i in range(-warm_up, 0):
+            await operation(i)
+        await parts.measure({"operation": operation.__name__}, (partial(operation, i) for i in range(count)))
+    return parts.figures()
+
+
+async def make_directory(bench: Bench) -> Figures:
+    """An empty directory below the root, whose preferred quorum it has; its id."""
+    return {"directory": await bench.new_directory("scale", ROOT % bench.n)}

@@ -1,0 +1,55 @@
+"""Benchmarks of MetadataService, seen from the side that starts them (paper section 4.4)."""
+
+from dataclasses import asdict
+from typing import Final
+
+from qunfs.bench.harness.clients import single_run
+from qunfs.bench.harness.document import Figures, medians_of_parts, record
+from qunfs.bench.harness.metered_service import Task
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.runs import Tell, repeated
+from qunfs.bench.system import System
+from qunfs.bench.workloads.postmark import postmark_trace
+from qunfs.protocol.model.errors import LocalError
+
+MODULE: Final = "qunfs.bench.workloads.metadata.service_client"
+
+
+def nfs(system: System, count: int, repeat: int, attempts: int, tell: Tell) -> Figures:
+    """The record of all procedures, ``count`` times each; ``parts`` has each by itself."""
+    runs = runs_of(system, task_of(system, "nfs", count=count), repeat, attempts, tell)
+    parts = medians_of_parts([run.pop("parts") for run in runs])
+    made = configuration(system, "nfs", operation="all procedures", clients=1, processes=1)
+    return record(made, runs, count=count, parts=parts)
+
+
+def direct_postmark(system: System, files: int, transactions: int, repeat: int, attempts: int, tell: Tell) -> Figures:
+    """The record of PostMark's transactions without PostMark.  Raises LocalError when the counts are wrong."""
+    task = task_of(system, "postmark", files=files, transactions=transactions)
+    runs = runs_of(system, task, repeat, attempts, tell)
+    expected = asdict(postmark_trace.counts(files, transactions))
+    for run in runs:
+        counted = {name: run[name] for name in expected}
+        if counted != expected:
+            raise LocalError(f"counts are {counted}; expected {expected}")
+    made = configuration(system, "postmark", operation="transaction", variant="direct", clients=1, processes=1)
+    more = {"files": files, "transactions": transactions}
+    made = record(made, runs, **more)
+    return {**made, "transactions_per_s": made["ops_per_s"]}
+
+
+def task_of(system: System, work: str, **numbers: int) -> Task:
+    """What a client process at MetadataService is told."""
+    return Task(str(system.cluster.directory), system.cluster.clients[-1].name, work, **numbers)
+
+
+def runs_of(system: System, task: Task, repeat: int, attempts: int, tell: Tell) -> list[Figures]:
+    """So many runs, each by a client process of its own."""
+
+    def once(number: int) -> Figures:
+        def on_step(text: str) -> None:
+            tell(f"b={system.cluster.b}, run {number} of {repeat}: {text or 'starting'}")
+
+        return dict(single_run(MODULE, asdict(task), system.scratch, on_step))
+
+    return repeated(once, repeat, attempts, tell)

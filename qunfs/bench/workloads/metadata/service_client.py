@@ -1,0 +1,41 @@
+"""A client process that works at MetadataService.
+
+It is alone, so it measures itself, the replicas and the machine before and after each part.
+"""
+
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+from qunfs.base import garbage_collection
+from qunfs.bench.harness import closed_loop
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.metered_service import Bench, Task, open_bench, sound
+
+
+async def run(fields: dict[str, Any]) -> None:
+    """Do the task and say what it cost."""
+    async with open_bench(Task(**fields)) as bench:
+        sound((await bench.service.getattr(bench.credentials, 1)).status, "GETATTR of the root")
+        garbage_collection.collect_rarely()
+        closed_loop.say({"result": await work_of(bench.task)(bench)})
+
+
+def work_of(task: Task) -> Callable[[Bench], Awaitable[Figures]]:
+    """What is done for a task."""
+    from qunfs.bench.workloads.metadata import direct_postmark, directory_growth, nfs_parts
+
+    works: dict[str, Callable[[Bench], Awaitable[Figures]]] = {
+        "nfs": nfs_parts.run_parts,
+        "postmark": direct_postmark.run_postmark,
+        "mkdir": directory_growth.make_directory,
+        "names": directory_growth.run_creations,
+    }
+    return works[task.work]
+
+
+main = partial(closed_loop.main, run)
+
+if __name__ == "__main__":
+    sys.exit(main())

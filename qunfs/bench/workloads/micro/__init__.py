@@ -1,0 +1,1 @@
+"""Processor time of the protocol's parts, in one process and without a network."""

@@ -1,0 +1,159 @@
+"""The three that are compared.  Each runs for the length of a block, and raises LocalError if it cannot start."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from qunfs.bench.harness.mounting import mounted_with, passed_through
+from qunfs.bench.system import STOP_SECONDS_MAX, System
+from qunfs.bench.workloads.nfs_server.over_nfs import Address
+from qunfs.host.processes import POLL_SECONDS, send_signal, tail_of
+from qunfs.protocol.model.errors import LocalError
+
+START_SECONDS_MAX: Final = 120.0
+CACHED_S: Final = 60
+"""How long the kernel believes a FUSE file system; ganesha keeps attributes as long by default."""
+
+_PORTS: Final = (2049, 20048)
+"""Of NFS and MOUNT, in ganesha's own network."""
+_GANESHA_CONFIGURATION: Final = """
+NFS_CORE_PARAM {{
+    Protocols = 3;
+    Bind_addr = 127.0.0.1;
+    NFS_Port = {ports[0]};
+    MNT_Port = {ports[1]};
+    Plugins_Dir = "{plugins}";
+    Enable_NLM = false;
+    Enable_RQUOTA = false;
+}}
+NFSv4 {{ Graceless = true; UseGetpwnam = true; RecoveryRoot = "/run/recovery"; }}
+NFS_KRB5 {{ Active_krb5 = false; }}
+EXPORT {{
+    FSAL {{ Name = VFS; }}
+    Export_Id = 1;
+    Path = "{path}";
+    Protocols = 3;
+    Access_Type = RW;
+    Squash = None;
+    Disable_ACL = true;
+}}
+"""
+_AFTER_RPCBIND: Final = """set -e
+{ cat /etc/passwd; echo _rpc:x:65534:65534::/:; } >/run/passwd
+mount --bind /run/passwd /etc/passwd
+rpcbind
+exec "$@"
+"""
+"""ganesha ends unless it can register.  An rpcbind that is only unpacked lacks its user, so the namespace gets one."""
+
+
+class Serving(NamedTuple):
+    """Where clients go, and the processes that answer them."""
+
+    address: Address | None
+    top: str
+    pids: Sequence[int]
+
+
+@contextlib.contextmanager
+def nfs(system: System) -> Iterator[Serving]:
+    """``qunfs nfs`` as it is by default."""
+    words = ["qunfs.cli.main", "nfs", str(system.cluster.directory), "--listen", "127.0.0.1:0"]
+    log = system.scratch / "nfs.log"
+    child = _start(words, log)
+    try:
+        port = int(_await_line("qunfs nfs", child, log, r"serving nfs://\S+:(\d+) ")[1])
+        yield Serving(Address(port, port), "/", [child.pid])
+    finally:
+        child.terminate()
+        _reap(child)
+
+
+@contextlib.contextmanager
+def fuse(system: System) -> Iterator[Serving]:
+    """``qunfs mount``.  The kernel keeps names, as the NFS client keeps handles."""
+    with mounted_with(system, f"attr_timeout={CACHED_S},entry_timeout={CACHED_S}") as pids:
+        yield Serving(None, str(system.mountpoint), pids)
+
+
+@contextlib.contextmanager
+def ganesha(system: System) -> Iterator[Serving]:
+    """nfs-ganesha over a passthrough, in :mod:`namespaces` of its own."""
+    below, top = beneath_ganesha(system), system.scratch.resolve() / "exported"
+    below.mkdir(exist_ok=True)
+    top.mkdir(exist_ok=True)
+    configuration, log = system.scratch / "ganesha.conf", system.scratch / "ganesha.log"
+    configuration.write_text(_GANESHA_CONFIGURATION.format(ports=_PORTS, path=top, plugins=_plugins()))
+    command = ["ganesha.nfsd", "-F", "-f", str(configuration), "-L", "STDERR", "-p", "/run/ganesha.pid"]
+    with passed_through(below, top, CACHED_S, "qunfs.bench.workloads.nfs_server.exported") as passthrough:
+        child = _start(
+            ["qunfs.bench.workloads.nfs_server.namespaces", str(top), "sh", "-c", _AFTER_RPCBIND, "sh", *command], log
+        )
+        try:
+            _await_line("nfs-ganesha", child, log, "NFS SERVER INITIALIZED")
+            yield Serving(Address(*_PORTS, child.pid), str(top), [passthrough, *_children_of(child)])
+        finally:
+            if child.poll() is None:
+                for pid in _children_of(child) or [child.pid]:  # an orderly end takes seconds
+                    send_signal(pid, signal.SIGKILL)
+            _reap(child)
+
+
+def beneath_ganesha(system: System) -> Path:
+    """The directory in which its files end up."""
+    return system.scratch / "below"
+
+
+def why_not_ganesha() -> str | None:
+    """What it takes to run ganesha here; None if nothing is missing."""
+    if os.geteuid() or not _plugins() or not all(map(shutil.which, ("rpcbind", "ip", "unshare"))):
+        return "install the packages nfs-ganesha nfs-ganesha-vfs rpcbind iproute2, and run this as root"
+    if subprocess.run(["unshare", "--net", "--pid", "--fork", "true"], capture_output=True, check=False).returncode:
+        return "it needs namespaces of its own; give this container CAP_SYS_ADMIN"
+    return None
+
+
+def _plugins() -> Path | None:
+    """The directory of ganesha's VFS module, wherever ganesha is installed."""
+    if program := shutil.which("ganesha.nfsd"):
+        for place in ("lib*", "lib/*"):
+            for module in Path(program).resolve().parent.parent.glob(f"{place}/ganesha/libfsalvfs.so"):
+                return module.parent
+    return None
+
+
+def _start(words: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-m", *words]
+    with log.open("wb") as output:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
+        )
+
+
+def _await_line(name: str, child: subprocess.Popen[bytes], log: Path, pattern: str) -> re.Match[str]:
+    end = time.monotonic() + START_SECONDS_MAX
+    while not (found := re.search(pattern, log.read_text(errors="replace"))):
+        if child.poll() is not None or time.monotonic() > end:
+            raise LocalError(f"{name} has not started: {tail_of(log)}")
+        time.sleep(POLL_SECONDS)
+    return found
+
+
+def _children_of(child: subprocess.Popen[bytes]) -> list[int]:
+    return [int(pid) for pid in Path(f"/proc/{child.pid}/task/{child.pid}/children").read_text().split()]
+
+
+def _reap(child: subprocess.Popen[bytes]) -> None:
+    try:
+        child.wait(STOP_SECONDS_MAX)
+    except subprocess.TimeoutExpired:
+        child.kill()
+        child.wait()

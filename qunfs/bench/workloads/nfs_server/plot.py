@@ -1,0 +1,35 @@
+"""The plot of the comparison: each operation by the number of clients, and how many updates share a round trip."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from qunfs.bench.harness.drawing import Figures, Line, panels_plot
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+_PANELS: Final = {
+    "getattrs/s": ("getattr", "ops_per_s"),
+    "PostMark's transactions/s": ("transaction", "ops_per_s"),
+    "creates/s": ("create", "ops_per_s"),
+    "creates per round trip to the replicas": ("create", "updates_per_round_trip"),
+}
+
+
+def nfs_server(records: Sequence[Figures]) -> "Figure | None":
+    """None if there are no records of it."""
+    ours = sorted((one for one in records if one["workload"] == "nfs-server"), key=lambda one: one["clients"])
+    panels = {}
+    for title, (operation, figure) in _PANELS.items():
+        lines = {label: Line(label) for label in map(_label, ours)}
+        for one in ours:
+            if one["operation"] == operation:
+                lines[_label(one)].add(one["clients"], one[figure])
+        panels[title] = list(lines.values())
+    return panels_plot(panels, "The NFS server, all clients in one directory", "clients") if ours else None
+
+
+def _label(one: Figures) -> str:
+    if one["b"] is None:
+        return "ganesha on a passthrough"
+    return f"{one['variant']}, b={one['b']}, durability {one['durability']}"

@@ -1,0 +1,109 @@
+"""What each client does in the common directory, and what must be there afterwards."""
+
+import itertools
+import os
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, Protocol
+
+from qunfs.bench.workloads.postmark import postmark_trace
+from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind
+from qunfs.protocol.model.errors import LocalError
+
+_PATTERN_BYTES: Final = 61
+"""A prime, so that a block in the wrong place shows."""
+_SEEDS_APART: Final = 1 << 16
+
+
+class Directory(Protocol):
+    """A client's way to a directory.  Methods block, and raise LocalError or OSError."""
+
+    def mkdir(self, name: str) -> None: ...
+    def enter(self, name: str) -> None: ...
+    def create(self, name: str, data: bytes) -> None: ...
+    def size(self, name: str) -> int: ...
+    def read(self, name: str) -> bytes: ...
+    def append(self, name: str, data: bytes) -> None: ...
+    def remove(self, name: str) -> None: ...
+    def close(self) -> None: ...
+
+
+def contents(name: str, size: int) -> bytes:
+    """What a file holds; a longer one of the same name begins with it."""
+    return (blake2b(name.encode(), digest_size=_PATTERN_BYTES).digest() * (size // _PATTERN_BYTES + 1))[:size]
+
+
+class Worker:
+    """One client and its files."""
+
+    def __init__(self, directory: Directory, number: int, files: int) -> None:
+        self._directory, self._number, self._files = directory, number, files
+        self.sizes: dict[str, int] = {}
+        self.updates = 0
+        """Creates, writes and removals since the preparation: each is one update of the replicas."""
+
+    def prepare(self, operation: str) -> Callable[[], None]:
+        """Make the files that an operation needs; a function that does it once."""
+        steps = {"getattr": self._getattrs, "create": self._creates, "transaction": self._transactions}[operation]()
+        next(steps)  # each of them yields before every operation
+        self.updates = 0
+        return steps.__next__
+
+    def _getattrs(self) -> Iterator[None]:
+        name, size = str(self._number), self._number + 1
+        self._create(name, size)
+        while True:
+            yield
+            if (told := self._directory.size(name)) != size:
+                raise LocalError(f"file {name} has {size} bytes and is said to have {told}")
+
+    def _creates(self) -> Iterator[None]:
+        for count in itertools.count():
+            yield
+            self._create(f"{self._number}-{count}", 0)
+
+    def _transactions(self) -> Iterator[None]:
+        for seed in itertools.count(postmark_trace.SEED + self._number, _SEEDS_APART):  # anew when out of files
+            trace = postmark_trace.actions(self._files, sys.maxsize, seed)
+            for transaction, actions in itertools.groupby(trace, lambda action: action.transaction):
+                if transaction is not None:
+                    yield
+                for action in actions:
+                    self._do(action)
+
+    def _do(self, action: Action) -> None:
+        name = f"{self._number}-{action.name}"
+        match action.kind:
+            case Kind.CREATE:
+                self._create(name, action.size)
+            case Kind.READ:
+                _require_contents(name, action.size, self._directory.read(name))
+            case Kind.APPEND:
+                self._directory.append(name, contents(name, action.size)[self.sizes[name] :])
+                self.sizes[name] = action.size
+                self.updates += 1
+            case Kind.DELETE:
+                self._directory.remove(name)
+                del self.sizes[name]
+                self.updates += 1
+
+    def _create(self, name: str, size: int) -> None:
+        self._directory.create(name, contents(name, size))
+        self.sizes[name] = size
+        self.updates += 2 if size else 1
+
+
+def check(directory: Path, sizes: Mapping[str, int]) -> None:
+    """Raises LocalError unless a directory has exactly these files, with all that was written to them."""
+    if wrong := sizes.keys() ^ os.listdir(directory):
+        raise LocalError(f"{directory}: {len(wrong)} names are missing or too many, such as {min(wrong)}")
+    for name, size in sizes.items():
+        if size:
+            _require_contents(name, size, (directory / name).read_bytes())
+
+
+def _require_contents(name: str, size: int, found: bytes) -> None:
+    if found != contents(name, size):
+        raise LocalError(f"the {len(found)} bytes of file {name} are not the {size} that were written")

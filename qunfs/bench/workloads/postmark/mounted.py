@@ -1,0 +1,137 @@
+"""PostMark through the kernel: on a mount of ours, on a plain passthrough, on the directory beneath (Table 4)."""
+
+import contextlib
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
+from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
+from qunfs.bench.harness.processor import cpu_s, rss_bytes
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.runs import Look, Servers, Tell, Window, look, repeated
+from qunfs.bench.system import System
+from qunfs.bench.workloads.postmark import postmark, postmark_trace
+from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
+from qunfs.host import mounts
+from qunfs.host.processes import arguments_of
+from qunfs.protocol.model.errors import LocalError
+
+NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")
+"""What PostMark does not tell of its transactions."""
+
+Watch = Callable[[Progress], object]
+
+
+class _Meter:
+    """Looks at servers and machine when the transactions begin and when they end."""
+
+    def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch) -> None:
+        self._servers, self._clients, self._watch = servers, clients, watch
+        self._looks: list[Look] = []
+        self._cpu_s: list[float] = []
+
+    def __call__(self, progress: Progress) -> None:
+        wanted = {Phase.START: 0, Phase.CREATION: 0, Phase.TRANSACTIONS: 1}.get(progress.phase, 2)
+        while len(self._looks) < wanted:
+            self._look()
+        self._watch(progress)
+
+    def _look(self) -> None:
+        told = self._servers.ask()
+        self._looks.append(look(self._servers.pids(), told, [*self._clients, *_postmarks()]))
+        self._cpu_s.append(sum(map(cpu_s, self._clients)))
+
+    def figures(self, result: Result) -> Figures:
+        """Those of the transactions."""
+        while len(self._looks) < 2:
+            self._look()
+        before, after = self._looks
+        client_s = self._cpu_s[1] - self._cpu_s[0]
+        memory = max(map(rss_bytes, self._clients), default=0) / 1e6
+        done, seconds = result.transactions, result.transactions_s
+        counters = traffic(before, after, self._servers.q)
+        window = Window(self._servers.n, self._servers.q, before)
+        figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
+        latency = {**dict.fromkeys(NOT_SEEN), "mean": per(seconds * 1e6, done)}
+        return {**figures, "latency_us": latency, **NOT_COUNTED}
+
+
+def _postmarks() -> list[int]:
+    """The PostMark that this process runs."""
+    children = map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split())
+    return [pid for pid in children if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])]
+
+
+def measure(
+    made: Figures,
+    directory: Path,
+    scratch: Path,
+    size: tuple[int, int],
+    repeat: int,
+    attempts: int,
+    watch: Watch,
+    tell: Tell,
+    servers: Servers | None = None,
+    clients: Callable[[], Sequence[int]] = tuple,
+) -> Figures:
+    """The record of PostMark in a directory; ``clients`` are the processes that serve it.
+
+    Raises LocalError when PostMark met errors or counted wrong.
+    """
+    files, transactions = size
+    expected = postmark_trace.counts(files, transactions)
+
+    def once(_number: int) -> Figures:
+        os.sync()  # or what others wrote before goes to the disk meanwhile
+        meter = _Meter(servers or NoServers(), clients(), watch)
+        result = postmark.run(directory, scratch, files, transactions, meter)
+        check(result, expected)
+        return {**meter.figures(result), **as_fields(result)}
+
+    runs = repeated(once, repeat, attempts, tell)
+    one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)
+    return {**one, "files": files, "transactions": transactions}
+
+
+def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: Any) -> Figures:
+    """The record of a system that is mounted; ``variant`` says how."""
+    made = configuration(system, "postmark", variant=variant, clients=1, processes=1)
+
+    def serving() -> list[int]:
+        return [one.pid for one in mounts.records(system.cluster)]
+
+    return measure(made, system.mountpoint, system.scratch, servers=servers, clients=serving, **given)
+
+
+def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:
+    """The record of a directory that no replica knows of."""
+    made = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
+    run_in = directory / "run"
+    run_in.mkdir()
+    try:
+        one = measure(made, run_in, scratch, clients=lambda: clients, **given)
+    finally:
+        with contextlib.suppress(OSError):
+            run_in.rmdir()
+    return {**one, "projected_ops_per_s": None, "directory": str(directory)}
+
+
+def check(result: Result, expected: postmark.Counts) -> None:
+    """Raises LocalError when PostMark met errors or did not do what it must."""
+    complaints = result.complaints(expected)
+    if complaints:
+        raise LocalError("; ".join(complaints))
+
+
+def as_fields(result: Result) -> Figures:
+    """A result as JSON fields; times in seconds."""
+    return {
+        "transactions_per_s": round(result.transactions_per_s, 1),
+        **asdict(result.counts),
+        "creation_s": round(result.creation_s, 3),
+        "transactions_s": round(result.transactions_s, 3),
+        "deletion_s": round(result.deletion_s, 3),
+    }

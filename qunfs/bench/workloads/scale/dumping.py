@@ -1,0 +1,120 @@
+"""What it takes to load and to dump a tree.
+
+``python -m qunfs.bench.workloads.scale.dumping --files 100000 --entries 100,100000``
+
+The dump is made up here, loaded into a temporary cluster without fsync, and dumped from there: the two dumps must say
+the same.  ``--entries`` is how many files a directory has; the commands are those that users run.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from hashlib import sha256
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from qunfs import native
+from qunfs.bench.harness.processor import cpu_s, foreign, moment
+from qunfs.bench.harness.replicas import running_pids
+from qunfs.bench.workloads.scale.large_directory import temporary_cluster
+from qunfs.cluster import Cluster
+from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
+from qunfs.objects.codes import ftype3
+from qunfs.objects.ids import ROOT, new_id
+from qunfs.objects.state import DIRECTORY_BYTES, Attributes
+
+_N: Final = 6
+_TIME: Final = 1_700_000_000_000_000_000
+
+
+def tree(files: int, entries: int) -> Iterator[Line]:
+    """The lines of a tree, less the first and the last."""
+    chance, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
+    directories = sorted({new_id(number % _N, _N, True, chance.getrandbits) for number in range(count)})
+    for place, obj in enumerate(directories):
+        of_these = min(entries, files - place * entries)
+        yield _directory(obj, of_these)
+        for number in range(of_these):
+            attributes = _attributes(ftype3.NF3REG, number, bytes(range(16)))
+            file = new_id(obj % _N, _N, False, chance.getrandbits)
+            yield Name(obj, b"a file with number %07d" % number, number + 3, file, ftype3.NF3REG, Item(attributes))
+    yield _directory(ROOT, count)
+    for place, obj in enumerate(directories):
+        yield Name(ROOT, b"directory %07d" % place, place + 3, obj, ftype3.NF3DIR, None)
+
+
+def _directory(obj: int, names: int) -> Directory:
+    return Directory(obj, ROOT, names + 3, Item(_attributes(ftype3.NF3DIR, DIRECTORY_BYTES, b"")))
+
+
+def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
+    links = 2 if kind is ftype3.NF3DIR else 1
+    return Attributes(kind, 0o755, links, 1000, 1000, size, (0, 0), _TIME, _TIME, _TIME, store, 0)
+
+
+def write(path: Path, files: int, entries: int) -> int:
+    """Write such a dump; how many names it has."""
+    digest, directories, names = sha256(), 0, 0
+    with path.open("wb") as file:
+        for line in (Header(bytes(16), "made up"), *tree(files, entries)):
+            packed = pack_line(line)
+            digest.update(packed)
+            file.write(packed)
+            directories += isinstance(line, Directory)
+            names += isinstance(line, Name)
+        file.write(pack_line(End(directories, files, names, True, digest.hexdigest())))
+    return names
+
+
+def run(made: Cluster, *words: str | Path) -> str:
+    """Run a command of qunfs: columns of the table."""
+    replicas = running_pids(made)
+    before, served = moment(replicas), sum(map(cpu_s, replicas))
+    running = subprocess.Popen([sys.executable, "-m", "qunfs.cli.main", *map(str, words)], stderr=subprocess.DEVNULL)
+    _, status, usage = os.wait4(running.pid, 0)
+    running.returncode = os.waitstatus_to_exitcode(status)
+    if running.returncode:
+        raise SystemExit(f"qunfs {words[0]} failed: {running.returncode}")
+    after, served = moment(replicas), sum(map(cpu_s, replicas)) - served
+    processor = usage.ru_utime + usage.ru_stime
+    others = foreign(before, after, processor).share
+    memory = f"{usage.ru_maxrss / 1024:.0f} MiB"
+    return f"{after.at - before.at:.0f} s | {processor:.0f} s | {served:.0f} s | {memory} | {100 * others:.0f} %"
+
+
+def same(one: Path, other: Path) -> bool:
+    """Whether two dumps are of the same tree."""
+    with one.open("rb") as left, other.open("rb") as right:
+        left.readline(), right.readline()
+        return all(a == b or b'"end"' in a for a, b in zip(left, right, strict=True))
+
+
+def main() -> None:
+    """Run and print the table."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--files", type=int, default=100_000)
+    parser.add_argument("--entries", default="100,100000", help="files in a directory, by commas")
+    parser.add_argument("-b", type=int, default=1)
+    given = parser.parse_args()
+    if not native.active():
+        print("not compiled", file=sys.stderr)
+    print("| files | in a directory | | time | its processor time | replicas' | its memory | others had |")
+    print("| --- | --- | --- | --- | --- | --- | --- | --- |")
+    for entries in map(int, given.entries.split(",")):
+        with temporary_cluster(given.b) as made:
+            folder = made.directory.parent
+            write(folder / "made up", given.files, entries)
+            for name, words in (
+                ("load", (folder / "made up", made.directory)),
+                ("dump", (made.directory, folder / "dumped")),
+            ):
+                print(f"| {given.files} | {entries} | {name} | {run(made, name, *words)} |", flush=True)
+            if not same(folder / "made up", folder / "dumped"):
+                raise SystemExit("the dump is of another tree than was loaded")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,118 @@
+"""What is run, and what must come of it: the same as in an ordinary directory."""
+
+import shutil
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.workloads.work import shell, tree
+from qunfs.protocol.model.errors import LocalError
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A command line, run in the top directory."""
+
+    name: str
+    programs: tuple[str, ...]
+    command: str
+    needs: tuple[str, ...] = ()
+    """All steps that must have run before, measured or not."""
+    before: str = ""
+    """A command that prepares it and is not measured."""
+    result: str = ""
+    """The directory whose contents show that it worked, besides what it prints."""
+    cold: bool = False
+    """Whether it runs after a remount, and so stays out of the mean."""
+
+
+_UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
+_MD5SUM: Final = "find tree/lib -type f -exec md5sum {} +"
+_FIND: Final = r"find tree/lib -type f -printf '%p %s %m %T@\n' -o -printf '%p %m %T@\n'"
+_COMMIT: Final = (
+    "cd tree && git init -q && git add . && "
+    "git -c user.name=qunfs -c user.email=qunfs@example.org -c maintenance.auto=false -c gc.auto=0 commit -qm tree && "
+    "git rev-parse 'HEAD^{tree}'"
+)
+_RSYNC: Final = 'rsync -a --itemize-changes "$SOURCE/tree/lib/" copy'
+
+STEPS: Final = (
+    Step("untar", ("tar",), _UNTAR, result="tree/lib"),
+    Step("find", ("find",), _FIND, ("untar",)),
+    Step("md5sum", ("find", "md5sum"), _MD5SUM, ("untar",)),
+    Step("git-commit", ("git",), _COMMIT, ("untar",)),
+    Step("git-clone", ("git",), 'git clone -q --no-local "$SOURCE/tree" clone', result="clone/lib"),
+    Step("git-status", ("git",), "git -C tree status --porcelain", ("untar", "git-commit")),
+    Step("make", ("make",), 'make -s -j2 -f "$SOURCE/Makefile"', ("untar",), "mkdir build", "build"),
+    Step("rsync", ("rsync",), _RSYNC, result="copy"),
+    Step("rsync-again", ("rsync",), _RSYNC, ("rsync",)),
+    Step("rm", ("rm",), "rm -rf old/tree", before=f"mkdir old && {_UNTAR} -C old", result="old"),
+    Step("cold-read", ("find", "md5sum"), _MD5SUM, ("untar",), cold=True),
+)
+NAMES: Final = tuple(step.name for step in STEPS)
+
+FILES_PER_TARGET: Final = 8
+
+
+def steps_for(names: Collection[str]) -> list[Step]:
+    """These steps and those that they need, in the order in which they run."""
+    needed = {name for step in STEPS if step.name in names for name in (step.name, *step.needs)}
+    return [step for step in STEPS if step.name in needed]
+
+
+class Job:
+    """The steps' input in ``source``, and their results in an ordinary directory.  Making one raises LocalError."""
+
+    def __init__(self, source: Path, measured: Collection[str], entries: int, seed: int) -> None:
+        self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
+        self.steps = steps_for(measured)
+        shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])
+        try:
+            self._make_input()
+            model = source / "model"
+            model.mkdir()
+            self._outputs = {}
+            for step in self.steps:
+                self.run(step.before, model)
+                self._outputs[step.name] = self.run(step.command, model)
+            self._results = {step: tree.contents(model / step.result) for step in self.steps if step.result}
+            shutil.rmtree(model)
+        except OSError as error:
+            raise LocalError(f"{source}: {error.strerror}; choose another place") from error
+
+    def _make_input(self) -> None:
+        files = tree.generate(self.source / "tree", self.entries, self.seed)
+        (self.source / "Makefile").write_text(_makefile(files))
+        self.run("tar --sort=name -cf tree.tar tree", self.source)
+        if "git-clone" in self.measured:
+            self.run(f"{_COMMIT} && git repack -adq --window=0", self.source)
+
+    def run(self, command: str, top: Path) -> list[str]:
+        """What a command prints, if there is one.  Raises LocalError when it fails."""
+        return shell.run(command, top, self.source) if command else []
+
+    def check_output(self, step: Step, lines: list[str]) -> None:
+        """Raises LocalError unless a step printed what it must."""
+        expected = self._outputs[step.name]
+        if lines != expected:
+            odd = min(set(lines) ^ set(expected), default="a repeated line")
+            raise LocalError(f"the output of {step.name} differs from that in an ordinary directory: {odd}")
+
+    def check_results(self, top: Path) -> None:
+        """Raises LocalError unless the steps left what they must."""
+        for step, expected in self._results.items():
+            odd = [path for path, _ in tree.contents(top / step.result).items() ^ expected.items()]
+            if odd:
+                raise LocalError(f"after {step.name}, {step.result}/{min(odd)} is not as in an ordinary directory")
+
+
+def _makefile(files: Sequence[str]) -> str:
+    """A build with cat for a compiler and linker: a real compiler's time would hide the file system's."""
+    targets = {
+        f"build/{first}.o": " ".join(f"tree/{file}" for file in files[first : first + FILES_PER_TARGET])
+        for first in range(0, len(files), FILES_PER_TARGET)
+    }
+    rules = {"build/all": " ".join(targets), **targets}
+    recipes = [f"{target}: {inputs}\n\tcat $^ >$@.tmp && mv $@.tmp $@\n" for target, inputs in rules.items()]
+    return "".join(recipes)
