@@ -1,4 +1,4 @@
-"""The roots of open files: following what others commit, and committing on top of it (docs/guides/contents.md)."""
+"""The roots of open files: following what others commit, and committing on top of it (docs/internals/file-layer.md)."""
 
 import contextlib
 import errno

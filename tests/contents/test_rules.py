@@ -1,4 +1,4 @@
-"""The rules of docs/guides/contents.md, between mounts."""
+"""The rules of docs/internals/file-layer.md, "Replicated contents", between mounts."""
 
 import os
 import random

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/file-layer.md, "Gathering"."""
+"""The rules of docs/internals/file-layer.md, "Write-back"."""
 
 import pytest
 

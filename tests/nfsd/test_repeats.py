@@ -1,4 +1,4 @@
-"""A call that comes again gets its first answer, and has no second effect (docs/guides/nfs.md, "Repeated calls")."""
+"""A call that comes again gets its first answer, and has no second effect (docs/internals/file-layer.md)."""
 
 from types import SimpleNamespace
 

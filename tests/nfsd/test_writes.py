@@ -1,4 +1,4 @@
-"""No write is lost without the client's being told to send it again (docs/guides/nfs.md, "Writes")."""
+"""No write is lost without the client's being told to send it again (docs/internals/file-layer.md)."""
 
 import errno
 import os

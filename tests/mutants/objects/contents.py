@@ -8,7 +8,7 @@ from qunfs.vfs.roots import Roots
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/guides/contents.md, the rules"
+WHERE = "docs/internals/file-layer.md, replicated contents"
 TESTS = "tests/contents/test_rules.py"
 PIECES = "tests/contents/test_pieces.py"
 MODEL = "test_two_writers_and_a_collector_leave_an_array_of_bytes"
@@ -60,20 +60,22 @@ def truncated_bytes_stay() -> None:
     replace(tree.truncated, _unchanged)
 
 
-@mutant("the collector keeps every piece", "docs/guides/contents.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector keeps every piece", "docs/internals/file-layer.md, pieces", f"{PIECES}::{MODEL}")
 def earlier_pieces_are_garbage() -> None:
     """Only the top of a stack survives a collection."""
     wrap(tree.named_by, lambda real, plain, depth: real(plain, depth)[: 1 if depth >= tree.STACKED else None])
 
 
-@mutant("the collector reads the stacks over blocks", "docs/guides/contents.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector reads the stacks over blocks", "docs/internals/file-layer.md, pieces", f"{PIECES}::{MODEL}")
 def stacks_over_blocks_are_data() -> None:
     """What lies below them is collected."""
     wrap(tree.downwards, lambda real, deepest: real(deepest)[:-1])
 
 
 @mutant(
-    "a full stack is merged", "docs/guides/contents.md, pieces", f"{PIECES}::test_scattered_bytes_keep_to_the_bounds"
+    "a full stack is merged",
+    "docs/internals/file-layer.md, pieces",
+    f"{PIECES}::test_scattered_bytes_keep_to_the_bounds",
 )
 def stacks_grow_for_ever() -> None:
     """Readers refuse the file."""
