@@ -2,11 +2,13 @@
 
 A connection is not read while requests of it wait, and these wait while it has not taken its last reply.  So a client
 holds little of the server's memory, whatever it sends.
+
+A replica's scheduler (server/turns.py) does not fit here.  Its one queue for all connections of a client would let
+one that takes no replies stop the others, and it counts processor time, while a block costs a wait for the disk.
 """
 
 import contextlib
 import math
-import os
 import time
 from collections import Counter, deque
 from typing import Any, Final
@@ -15,9 +17,9 @@ from qunfs.block_server.answering import Answerer
 from qunfs.block_server.store import log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, Status
-from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.cluster.file import stamp_of
-from qunfs.cluster.successor import renewed_servers, successor
+from qunfs.cluster import Cluster
+from qunfs.cluster.successor import renewed_servers
+from qunfs.cluster.watcher import LOOK_S, Watcher
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -29,7 +31,6 @@ _GROUP_MAX: Final = 32
 """Puts in one sync: half of a client's window, so that it sends on meanwhile."""
 _GROUP_S: Final = 0.05
 """How long a put waits for those that were said to follow."""
-_LOOK_S: Final = 1.0
 
 
 class BlockService:
@@ -44,8 +45,8 @@ class BlockService:
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
-        self._file, self._read_at, self._complaint = str(cluster.directory / FILE_NAME), 0.0, ""
-        self._go_by(cluster)
+        self._watcher = Watcher(f"block server {server}", log, self._renew)
+        self._use(cluster)
 
     def listen(self) -> None:
         """Take calls.  Raises LocalError for an address that cannot be had."""
@@ -60,7 +61,7 @@ class BlockService:
     def step(self) -> None:
         """One wake-up."""
         has_work = any(not connection.backlog() for connection in self._waiting)
-        self.reactor.poll(0 if has_work else max(0, min(_LOOK_S, self._sync_at - time.monotonic())))
+        self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
         self._follow_file()
         spent_s: dict[Peer, float] = {}
         for connection in list(self._waiting):
@@ -145,22 +146,18 @@ class BlockService:
 
     def _follow_file(self) -> None:
         """Before any request is served: a removed client is out as soon as the file says so."""
-        try:
-            if stamp_of(os.stat(self._file)) == self._cluster.stamp or time.monotonic() < self._read_at:
-                return
-            new = successor(self._cluster)
-            is_renewed = self._server in renewed_servers(self._cluster, new)
-            self.reactor.renew(new.server_tls(self._server), new.peers, everyone=is_renewed)
-        except (LocalError, OSError) as error:
-            if str(error) != self._complaint:
-                log.error("block server %d goes on by version %d: %s", self._server, self._cluster.version, error)
-            self._read_at, self._complaint = time.monotonic() + _LOOK_S, str(error)
-            return
-        if new.servers[self._server].addresses != self._cluster.servers[self._server].addresses:
-            raise LocalError("it has another address now")
-        self._go_by(new)
+        if self._watcher.is_due(self._cluster):
+            addresses = self._cluster.servers[self._server].addresses
+            self._watcher.reload(self._cluster)
+            if self._cluster.servers[self._server].addresses != addresses:
+                raise LocalError("it has another address now")
 
-    def _go_by(self, cluster: Cluster) -> None:
-        self._cluster, self._complaint = cluster, ""
+    def _renew(self, new: Cluster) -> None:
+        is_renewed = self._server in renewed_servers(self._cluster, new)
+        self.reactor.renew(new.server_tls(self._server), new.peers, everyone=is_renewed)
+        self._use(new)
+
+    def _use(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._clients = {client.index: client for client in cluster.clients}
         self._answerer.store.reserve_bytes = cluster.reserve_bytes

@@ -57,8 +57,8 @@ def stamp_of(status: os.stat_result) -> Stamp:
 
 def has_changed(cluster: Cluster) -> bool:
     """Whether cluster.toml is not the file any more that the cluster was read from; one that is gone is no other."""
-    try:
-        return cluster.stamp is not None and stamp_of((cluster.directory / FILE_NAME).stat()) != cluster.stamp
+    try:  # without pathlib: a block server asks at each wake-up
+        return cluster.stamp is not None and stamp_of(os.stat(f"{cluster.directory}/{FILE_NAME}")) != cluster.stamp
     except OSError:
         return False
 

@@ -16,9 +16,10 @@ from typing import Any, Final, Generic, Protocol, TypeVar
 
 import trio
 
-from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster import Cluster
 from qunfs.cluster.model import Client as Principal
-from qunfs.cluster.successor import has_changed, renewed_servers, successor
+from qunfs.cluster.successor import renewed_servers
+from qunfs.cluster.watcher import LOOK_S, Watcher
 from qunfs.driver import busy_polling
 from qunfs.driver.run_queue import run_queue
 from qunfs.driver.wall_clock import WALL
@@ -43,8 +44,6 @@ _ALONE_MAX_S: Final = 0.02
 """How long a task that is alone may keep trio waiting: more than an operation takes where servers share its cores."""
 _AWAKE_S: Final = 0.0003
 """How much of each wait for a reply without sleeping: replicas that are near reply in that time."""
-_LOOK_S: Final = 1.0
-"""How often to look whether cluster.toml has been replaced."""
 _ALONE_TASKS: Final = 1
 """Runnable tasks beside one that counts as alone: with FUSE, whoever is to read the next request."""
 
@@ -449,22 +448,13 @@ class Driver(ABC, Generic[M]):
         self._report_waiting()
 
     async def watch_file(self) -> None:
-        """Take cluster.toml over whenever it has been replaced, until cancelled."""
-        last = told = ""
+        """Reload cluster.toml whenever it changes, until cancelled.  A thread reads it, for that takes a while."""
+        who = f"client {self._principal.name}"
+        watcher = Watcher(who, log, lambda new: trio.from_thread.run_sync(self.take_over, new))
         while True:
-            await trio.sleep(_LOOK_S)
-            if not has_changed(self._cluster):
-                continue
-            try:
-                self.take_over(await trio.to_thread.run_sync(successor, self._cluster))
-            except LocalError as error:
-                before, last = last, str(error)
-                if last == before != told:  # a second ago as well: it is not only about to be replaced
-                    told = last
-                    log.error("goes on by version %d of %s: %s", self._cluster.version, FILE_NAME, told)
-            else:
-                last = told = ""
-                log.info("goes by version %d of %s", self._cluster.version, FILE_NAME)
+            await trio.sleep(LOOK_S)
+            if watcher.is_due(self._cluster):
+                await trio.to_thread.run_sync(watcher.reload, self._cluster)
 
     def _report_waiting(self) -> None:
         text = self.waiting(self._reported)

@@ -15,7 +15,8 @@ from qunfs.base import garbage_collection
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.history import link_of
-from qunfs.cluster.successor import renewed_servers, successor
+from qunfs.cluster.successor import renewed_servers
+from qunfs.cluster.watcher import Watcher
 from qunfs.host.reloading import Word, give_word
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
@@ -115,6 +116,7 @@ class Service:
         self._replica.on_chore = self._take_chore
         self._lost = self._replica.patience.lost
         """Clients that ask for too much: the replica adds them."""
+        self._watcher = Watcher(f"server {server}", log, self._take_over)
         self.reads = reads
         """How often this process has read cluster.toml again."""
         self._links: dict[int, Connection] = {}
@@ -189,7 +191,7 @@ class Service:
                     self._look_around()
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
-                    self._read_again()
+                    self._reload()
                 wait_s = min(self._sweep_on(), self.compaction.wait_s())
                 self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
                 self.compaction.work()
@@ -255,17 +257,9 @@ class Service:
 
     # ---- another cluster.toml
 
-    def _read_again(self) -> None:
-        """Go on by what cluster.toml says now, or as before when that cannot be."""
+    def _reload(self) -> None:
         self.reads += 1
-        refused = None
-        try:
-            self._take_over(successor(self._cluster))
-            log.info("server %d goes by version %d of %s", self._server, self._cluster.version, FILE_NAME)
-        except LocalError as error:
-            refused = str(error)
-            log.error("server %d goes on by version %d: %s", self._server, self._cluster.version, refused)
-        self._give_word(refused)
+        self._give_word(self._watcher.reload(self._cluster, ordered=True))
         self._take_place()
 
     def _take_over(self, new: Cluster) -> None:

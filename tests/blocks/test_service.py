@@ -10,7 +10,7 @@ from qunfs import cluster
 from qunfs.block_server.answering import Answerer, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
-from qunfs.blocks.messages import PUT, QUESTION, Request, Status, Verb
+from qunfs.blocks.messages import GET, PUT, QUESTION, Request, Status, Verb
 from qunfs.net.tls import Peer
 from tests.blocks.samples import blocks_of
 
@@ -36,3 +36,18 @@ def test_a_limited_client_neither_lists_nor_collects(made, limit):
     client = replace(made.client(), **limit)
     assert [verb for verb in Verb if may_ask(client, Request(QUESTION, verb, []))] == [Verb.USAGE, Verb.HAS]
     assert may_ask(client, Request(PUT, 0, [])) == (client.rights == "rw")
+
+
+def test_a_connection_that_takes_no_replies_waits_unread_and_holds_up_no_other_of_its_client(made, tmp_path):
+    service = BlockService(made, 0, Answerer(BlockStore(tmp_path, made.identity), made.quorums))
+    peer, get = Peer("client", made.client().index), bytes((GET, 0)) + bytes(32)
+    stalled, other = (Mock(peer=peer, closed=False, backlog=Mock(return_value=unsent)) for unsent in (1, 0))
+    service.on_frames([(other, get), (stalled, get)])
+    service.step()
+    assert (stalled.send_now.call_count, other.send_now.call_count) == (0, 1)
+    stalled.pause.assert_called_once_with(True)
+    other.pause.assert_not_called()
+    stalled.backlog.return_value = 0
+    service.step()
+    service.reactor.close()
+    stalled.send_now.assert_called_once_with(bytes((GET, Status.MISSING)), b"")

@@ -122,7 +122,7 @@ def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) ->
         os.kill(pids[0] or 0, signal.SIGHUP)
         log = processes.server_log(six, 0)
         eventually(lambda log=log, why=why: why in processes.tail_of(log))
-        assert "server 0 goes on by version 2" in processes.tail_of(log)
+        assert "server 0 keeps version 2" in processes.tail_of(log)
     refused = qunfs("reload", six.directory)
     assert refused.returncode == 1
     assert "server 5 still uses version 2: " in refused.stderr
