@@ -4,6 +4,7 @@ import contextlib
 import errno
 import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -59,6 +60,31 @@ def make_folder(path: Path) -> None:
         path.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
             give_to_owner(path)
+
+
+@contextlib.contextmanager
+def replacing(path: Path, writer: str | None = None) -> Iterator[Path]:
+    """The name for a draft, which takes the place of a file in one step when the block ends, or is removed if it fails.
+
+    ``writer`` tells apart those who may do so at the same time; by default it is the process id.
+    """
+    draft = path.with_name(f".{path.name[:200]}.{writer or os.getpid()}.part")
+    try:
+        yield draft
+        draft.replace(path)
+    except BaseException:
+        with contextlib.suppress(OSError):
+            draft.unlink()
+        raise
+
+
+@contextlib.contextmanager
+def creating(path: Path, mode: int = 0o600) -> Iterator[BinaryIO]:
+    """A new file, whose contents are on the disk when the block ends.  Raises OSError, also if the name is taken."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        yield file
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def write_draft(path: Path, text: str) -> None:

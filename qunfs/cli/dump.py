@@ -1,6 +1,5 @@
 """``qunfs dump``: the whole namespace as one file."""
 
-import os
 import stat
 import sys
 from collections.abc import Iterator
@@ -12,7 +11,7 @@ import typer
 
 from qunfs.admin.litter import litter_lines
 from qunfs.admin.superuser import run_as, superuser_of
-from qunfs.base.paths import sync_directory
+from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.words import counted
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, say
@@ -109,14 +108,6 @@ def _output(name: str) -> Iterator[BinaryIO]:
             with path.open("wb") as file:
                 yield file
             return
-    part = path.with_name(f".{path.name[:200]}.{os.getpid()}.part")
-    with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        try:
-            yield file
-            file.flush()
-            os.fsync(file.fileno())
-            part.replace(path)
-        except BaseException:
-            part.unlink(missing_ok=True)
-            raise
+    with replacing(path) as draft, creating(draft) as file:
+        yield file
     sync_directory(path.parent)

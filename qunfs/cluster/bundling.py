@@ -1,12 +1,12 @@
 """An archive with what one machine needs: cluster.toml and the private files of those who run there, nobody else's."""
 
 import io
-import os
 import tarfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from qunfs.base.paths import creating, replacing
 from qunfs.cluster import taken
 from qunfs.cluster.contents import any_key
 from qunfs.cluster.file import read
@@ -41,17 +41,11 @@ def bundle(cluster: Cluster, servers: Sequence[int], clients: Sequence[str]) -> 
 
 def write(path: Path, content: bytes) -> None:
     """Have a file that only its owner can read, or none.  Raises LocalError."""
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        with replacing(path) as draft, creating(draft) as file:
             file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        draft.replace(path)
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; choose another file with --output") from error
-    finally:
-        draft.unlink(missing_ok=True)
 
 
 def _add_keys(archive: tarfile.TarFile, cluster: Cluster, own: Path, keys: Path) -> None:

@@ -5,7 +5,7 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import give_to_owner
+from qunfs.base.paths import creating, give_to_owner, replacing
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """What a principal's keys may consist of; the certificate, by which they are known, comes last."""
@@ -32,21 +32,14 @@ def new_mac_key(directory: Path) -> bytes:
 
 def write_new(path: Path, text: str, mode: int = 0o600) -> None:
     """A new file with exactly this mode, on disk when this returns; if root writes, for the directory's owner."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "w", encoding="utf-8") as file:
+    with creating(path, mode) as file:
         os.fchmod(file.fileno(), mode)
-        file.write(text)
+        file.write(text.encode())
         give_to_owner(path)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def replace(path: Path, text: str, mode: int = 0o600, writer: str = "") -> None:
     """A file in place of another one, in one step.  ``writer`` tells apart those who may do so at the same time."""
-    draft = path.with_name(f"{path.name}.draft{writer}")
-    draft.unlink(missing_ok=True)
-    try:
+    with replacing(path, f"draft{writer}") as draft:
+        draft.unlink(missing_ok=True)  # left by a crash
         write_new(draft, text, mode)
-        draft.replace(path)
-    except BaseException:
-        draft.unlink(missing_ok=True)
-        raise

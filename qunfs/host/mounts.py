@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.base.paths import read_small, write_draft
+from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.host import whereabouts
 from qunfs.host.fuse_checks import fusermount, require_fusermount
 from qunfs.host.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
@@ -65,10 +65,9 @@ def write_record(cluster: "Cluster", record: MountRecord) -> None:
     """Publish a mount's record, replacing its earlier one in one step."""
     path = _record_file(cluster, record.pid)
     path.parent.mkdir(exist_ok=True)
-    draft = path.with_suffix(".draft")
     paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
-    write_draft(draft, json.dumps(asdict(record) | paths))
-    draft.replace(path)
+    with replacing(path) as draft:
+        write_draft(draft, json.dumps(asdict(record) | paths))
 
 
 def record_age(cluster: "Cluster", pid: int) -> float:

@@ -17,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from qunfs.base.paths import absolute, make_folder, open_log, read_small, write_draft
+from qunfs.base.paths import absolute, make_folder, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
 from qunfs.host import whereabouts
 from qunfs.protocol.model.errors import LocalError
@@ -334,12 +334,10 @@ def _enter(cluster: "Cluster", server: int, pid: int) -> int:
         running = replica_pid(cluster, server)
         if running is not None and running != pid:
             return running
-        draft = path.with_name(f"{path.name}.{os.getpid()}")
         try:
-            write_draft(draft, f"{pid}\n")
-            draft.replace(path)  # in one step: a reader never sees half a number
+            with replacing(path) as draft:  # a reader never sees half a number
+                write_draft(draft, f"{pid}\n")
         except OSError:  # a full disk; after a crash the old file is still there and takes another number
-            draft.unlink(missing_ok=True)
             if not path.exists():
                 raise
             with path.open("r+b", buffering=0) as file:

@@ -4,14 +4,13 @@ A replica reads the file again on SIGHUP.  What it then goes by it writes to ``D
 """
 
 import json
-import os
 import signal
 import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from qunfs.base.paths import read_small, write_draft
+from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.host import processes, whereabouts
 from qunfs.protocol.model.errors import LocalError
 
@@ -38,9 +37,8 @@ def give_word(cluster: "Cluster", server: int, word: Word) -> None:
     """Tell what this replica goes by.  Raises OSError."""
     path = _word_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
-    draft = path.with_name(f"{path.name}.{os.getpid()}")
-    write_draft(draft, json.dumps(asdict(word)))
-    draft.replace(path)
+    with replacing(path) as draft:
+        write_draft(draft, json.dumps(asdict(word)))
 
 
 def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:

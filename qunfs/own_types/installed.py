@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import ModuleType
 
-from qunfs.base.paths import read_small, sync_directory
+from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.own_types.object_type import ObjectType
 from qunfs.own_types.running import register
@@ -107,15 +107,8 @@ def _try_alone(kind: ObjectType) -> None:
 
 def _write(file: Path, source: bytes) -> None:
     file.parent.mkdir(mode=0o700, exist_ok=True)
-    draft = file.with_suffix(f".{os.getpid()}")
-    try:
-        with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as opened:
-            opened.write(source)
-            opened.flush()
-            os.fsync(opened.fileno())
-        draft.replace(file)
-    finally:
-        draft.unlink(missing_ok=True)
+    with replacing(file, os.urandom(4).hex()) as draft, creating(draft) as opened:
+        opened.write(source)
     sync_directory(file.parent)
     sync_directory(file.parent.parent)
 

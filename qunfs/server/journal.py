@@ -21,6 +21,7 @@ import zlib
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 
 JOURNAL_BYTES: Final = 4 << 20
@@ -187,11 +188,7 @@ def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
     finally:
         os.close(file)
     fresh.replace(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_directory(path.parent)
 
 
 def _header(magic: bytes, identity: bytes, size: int) -> bytes:

@@ -155,7 +155,7 @@ def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(ma
     paths.open_log(made / "log/new.log").close()
     paths.make_folder(made / "run")
     assert {(made / name).stat().st_uid for name in ("log", "log/new.log", "run")} == {1}
-    for name in ("log/linked.log", "run/mount-7.draft"):
+    for name in ("log/linked.log", f"run/.mount-7.json.{os.getpid()}.part"):
         (made / name).symlink_to(tmp_path / "elsewhere")
     with pytest.raises(LocalError, match="remove the link"):
         paths.open_log(made / "log/linked.log")
