@@ -72,12 +72,14 @@ async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) ->
     from qunfs.admin.chores import Chores
     from qunfs.fsck.ending import end_removed
     from qunfs.fsck.tidying import tidy
+    from qunfs.scan.census import list_namespace
 
     loaded, chores = core.cluster, Chores(core, wait_s, show)
     await chores.look()
     before = replica_rows(loaded, chores.told)
-    ended = await end_removed(core, core, loaded.quorums, show)
-    await tidy(core, core, loaded.quorums, show)
+    listing = await list_namespace(core, loaded.quorums, show)
+    ended = await end_removed(core, listing, show)
+    await tidy(core, listing, show)
     await chores.bury()
     await chores.rest()
     await chores.rewrite()

@@ -14,9 +14,7 @@ from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects.ids import type_of
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
-from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.census import Census
-from qunfs.scan.histories import Replicas
+from qunfs.scan.census import Listing
 from qunfs.scan.lagging import refresh
 from qunfs.scan.walk import SUPERUSER, replies
 
@@ -25,21 +23,9 @@ _AT_ONCE: Final = 16
 """Updates under way together."""
 
 
-async def end_removed(
-    core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]
-) -> int:
-    """See to all such objects; how many got a final version.  Raises LocalError when too few replicas answer."""
-    absent: list[int] = []
-    missed: list[int] = []
-
-    def note(obj: int, is_at_quorum: bool) -> None:
-        absent.append(obj)
-        if not is_at_quorum:
-            missed.append(obj)
-
-    census = Census(replicas, quorums, on_progress)
-    census.on_absent = note
-    await census.take(lambda _present: None)
+async def end_removed(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
+    """See to all such objects; how many got a final version."""
+    absent = listing.absent
     ended = 0
     at_once = trio.CapacityLimiter(_AT_ONCE)
 
@@ -59,5 +45,5 @@ async def end_removed(
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
-    await refresh(core, missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
+    await refresh(core, listing.missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
     return ended

@@ -8,6 +8,7 @@ The lists are gone through at the pace of a quorum.  Of a list that is much dens
 a liar's, or full of what a client has sent to few replicas, and nobody can tell which.
 """
 
+from array import array
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -353,3 +354,28 @@ class Census:
             for server in self.answering:
                 nursery.start_soon(look, server)
         return found
+
+
+class Listing(NamedTuple):
+    """The ids of the namespace that replicas list."""
+
+    present: Sequence[int]
+    absent: Sequence[int]
+    """Those that more replicas list without state than can lie."""
+    missed: Sequence[int]
+    """Those of the absent ones that no quorum lists so."""
+
+
+async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> Listing:
+    """Take a census for its ids alone.  Raises LocalError when too few replicas answer."""
+    present, absent, missed = array("Q"), array("Q"), array("Q")
+
+    def note(obj: int, is_at_quorum: bool) -> None:
+        absent.append(obj)
+        if not is_at_quorum:
+            missed.append(obj)
+
+    census = Census(replicas, quorums, on_progress)
+    census.on_absent = note
+    await census.take(present.extend)
+    return Listing(present, absent, missed)

@@ -207,10 +207,8 @@ async def replies(core: QueryUpdate, calls: Sequence[Call]) -> list[Reply | None
     except OperationRefused:
         if len(calls) == 1:
             return [None]
-        found: list[Reply | None] = []
-        for call in calls:
-            found += await replies(core, [call])
-        return found
+        half = len(calls) // 2
+        return await replies(core, calls[:half]) + await replies(core, calls[half:])
     return [_parsed(answer) for answer in answers]
 
 

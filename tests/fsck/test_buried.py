@@ -9,6 +9,7 @@ from qunfs.objects import invocation
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
+from qunfs.scan.census import list_namespace
 from qunfs.scan.walk import SUPERUSER
 from tests.fsck import yard as yards
 
@@ -38,7 +39,7 @@ def tombstones(yard, obj: int) -> int:
 
 
 async def end(yard) -> int:
-    return await end_removed(yard, yard, yard.quorums, lambda _: None)
+    return await end_removed(yard, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None)
 
 
 @pytest.mark.pure

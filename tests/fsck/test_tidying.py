@@ -8,6 +8,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.scan.census import list_namespace
 from qunfs.scan.walk import SUPERUSER
 from tests.fsck import yard as yards
 
@@ -30,7 +31,7 @@ async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
         return [len(list(view.scan(start, stop))) for start, stop in ((b"\0d", b"\0e"), (b"\0o", b"\0p"))]
 
     async def tidy():
-        return await tidying.tidy(yard, yard, yard.quorums, lambda _: None)
+        return await tidying.tidy(yard, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None)
 
     assert (await tidy(), rows(busy), rows(ROOT)) == (0, [20, 0], [2, 41])
     yard.now += 3700
