@@ -179,8 +179,7 @@ async def connect(cluster: Cluster, client: str | None = None) -> AsyncIterator[
         raise LocalError("a client needs trio: use trio.run, in a thread of its own if asyncio runs here") from None
     cluster = as_cluster(cluster)
     raised: BaseException | None = None
-    registry = Registry()  # its own: the methods that it is given are not for the rest of the process
-    registry._methods.update(REGISTRY._methods)
+    registry = REGISTRY.copy()  # its own: the methods that it is given are not for the rest of the process
     async with open_client(taken.checked(cluster), client, registry) as core, trio.open_nursery() as nursery:
         made = Client(core, client, registry)
         nursery.start_soon(made._watch)

@@ -166,6 +166,15 @@ class Registry:
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
+    def copy(self) -> "Registry":
+        """Another one with the same contents, to which methods can be added apart."""
+        other = Registry()
+        other._methods.update(self._methods)
+        other.sweepers.extend(self.sweepers)
+        other.places.update(self.places)
+        other.ages.update(self.ages)
+        return other
+
     def register(self, method: Method) -> None:
         """Add a method; a second one of the same name and version is a LocalError."""
         key = (method.name, method.version)
