@@ -38,7 +38,7 @@ class Watcher:
             why = str(error)
             if ordered or why == self._refused != self._logged:
                 self._logged = why
-                self._log.error("%s keeps version %d of %s: %s", self._who, current.version, FILE_NAME, why)
+                self._log.error("%s still uses version %d of %s: %s", self._who, current.version, FILE_NAME, why)
             self._refused, self._again_at = why, time.monotonic() + LOOK_S
             return why
         self._refused = self._logged = ""

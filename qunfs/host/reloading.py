@@ -1,6 +1,6 @@
-"""How replicas of this machine are had to take over a changed cluster.toml, and what they say became of it.
+"""How replicas of this machine are told to reload cluster.toml, and how they report the outcome.
 
-A replica reads the file again on SIGHUP.  What it then goes by it writes to ``DIR/run/server-I.json``.
+A replica reads the file again on SIGHUP.  It writes the version that it then uses to ``DIR/run/server-I.json``.
 """
 
 import json
@@ -23,18 +23,18 @@ RELOAD_SECONDS_MAX: Final = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Word:
-    """What a replica goes by."""
+    """A replica's report: which version of the file it uses."""
 
     pid: int
     reads: int
     """How often it has read the file, which tells this word from the one before."""
     version: int
     refused: str | None = None
-    """Why it goes on by what it had, if it did not take over what it has read last."""
+    """Why it refused the file that it read last, if it did."""
 
 
 def give_word(cluster: "Cluster", server: int, word: Word) -> None:
-    """Tell what this replica goes by.  Raises OSError."""
+    """Report which version this replica uses.  Raises OSError."""
     path = _word_file(cluster, server)
     path.parent.mkdir(parents=True, exist_ok=True)
     with replacing(path) as draft:
@@ -51,7 +51,7 @@ def last_word(cluster: "Cluster", server: int, pid: int) -> Word | None:
 
 
 def reload(cluster: "Cluster", server: int, seconds_max: float = RELOAD_SECONDS_MAX) -> Word | None:
-    """Have a replica take over the file that the cluster was read from; its word, None when it does not run here.
+    """Have a replica reload the file that the cluster was read from; its word, None when it does not run here.
 
     Raises LocalError when it says nothing.
     """
@@ -74,7 +74,7 @@ def _await_word(cluster: "Cluster", server: int, pid: int, reads: int, version: 
             raise LocalError(f"server {server} has ended: {processes.tail_of(processes.server_log(cluster, server))}")
         if time.monotonic() > end:
             raise LocalError(
-                f"server {server} (process {pid}) does not say what it goes by: look into its log, then restart it"
+                f"server {server} (process {pid}) does not say which version it uses: look into its log, then restart it"
             )
         time.sleep(processes.POLL_SECONDS)
 

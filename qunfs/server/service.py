@@ -327,7 +327,7 @@ class Service:
         self._origins[connection] = Origin(connection.peer.kind == "server", connection.peer.index, link)
         if (connection.file_version or 0) > self._cluster.version and self._may_complain(connection.peer):
             log.warning(
-                "%s goes by version %d of %s, and this server by version %d: bring the newest here, then qunfs reload",
+                "%s uses version %d of %s, and this server version %d: bring the newest here, then qunfs reload",
                 connection.peer,
                 connection.file_version,
                 FILE_NAME,

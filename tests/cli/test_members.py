@@ -122,7 +122,7 @@ def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) ->
         os.kill(pids[0] or 0, signal.SIGHUP)
         log = processes.server_log(six, 0)
         eventually(lambda log=log, why=why: why in processes.tail_of(log))
-        assert "server 0 keeps version 2" in processes.tail_of(log)
+        assert "server 0 still uses version 2" in processes.tail_of(log)
     refused = qunfs("reload", six.directory)
     assert refused.returncode == 1
     assert "server 5 still uses version 2: " in refused.stderr
@@ -150,7 +150,7 @@ def test_a_replica_that_has_not_heard_is_named_and_no_server_gets_other_keys_the
     told = status(six)
     assert told["older"] == [{"who": "replica 0", "version": 1}]
     assert "replica 0 uses version 1" in done("status", six.directory)
-    assert "client 1 goes by version 2 of cluster.toml, and this server by version 1: " in log_of(six, 0)
+    assert "client 1 uses version 2 of cluster.toml, and this server version 1: " in log_of(six, 0)
     refused = qunfs("server", "rotate", six.directory, "3")
     assert refused.returncode == 1
     assert "operations would wait while server 3 gets other keys: replica 0 uses version 1. See: " in refused.stderr
