@@ -8,6 +8,7 @@ from typing import Final
 
 import pyfuse3
 
+from qunfs.base.recent import remember
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
@@ -50,10 +51,7 @@ class CredentialCache:
         if held is not None and held[0] > now:
             return held[1]
         credentials = Credentials(uid, gid, self._groups(pid))
-        self._known[key] = (now + GROUPS_LIFETIME_S, credentials)
-        self._known.move_to_end(key)
-        while len(self._known) > self._capacity:
-            self._known.popitem(last=False)
+        remember(self._known, key, (now + GROUPS_LIFETIME_S, credentials), self._capacity)
         return credentials
 
     def renew(self, context: pyfuse3.RequestContext) -> bool:

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from qunfs.base.recent import remember
+
 log = logging.getLogger(__name__)
 
 QUIET_SECONDS: Final = 10.0
@@ -48,13 +50,9 @@ class Throttle(logging.Filter):
             if line is not None and now < line.until:
                 line.held_back += 1
                 return False
-            if line is not None:
-                if line.held_back:
-                    record.msg, record.args = _with_count(text, line.held_back), ()
-                del self._lines[text]
-            elif len(self._lines) == LINES_MAX:
-                self._lines.popitem(last=False)
-            self._lines[text] = _Line(record.levelno, now + QUIET_SECONDS)
+            if line is not None and line.held_back:
+                record.msg, record.args = _with_count(text, line.held_back), ()
+            remember(self._lines, text, _Line(record.levelno, now + QUIET_SECONDS), LINES_MAX)
         return True
 
     def tell(self, *, at_the_end: bool = False) -> None:

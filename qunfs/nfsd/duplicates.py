@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base.recent import remember
 from qunfs.nfsd.rpc import Procedure, RpcCall
 from qunfs.objects.receipts import KEPT_NS, TAG_BYTES
 
@@ -43,8 +44,5 @@ class Duplicates:
             reply = await procedure(call)
         finally:
             self._running.pop(key).set()
-        self._replies.pop(key, None)
-        self._replies[key] = (time.monotonic() + _KEPT_S, reply)
-        if len(self._replies) > KEPT:
-            self._replies.popitem(last=False)
+        remember(self._replies, key, (time.monotonic() + _KEPT_S, reply), KEPT)
         return reply

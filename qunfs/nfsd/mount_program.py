@@ -2,8 +2,10 @@
 
 import logging
 import os
+from collections import OrderedDict
 from typing import Final
 
+from qunfs.base.recent import remember
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.access import Access
@@ -40,7 +42,7 @@ class Mounts:
 
     def __init__(self, service: MetadataService, access: Access, own: Credentials) -> None:
         self._service, self._access, self._own = service, access, own
-        self._listed: dict[tuple[Address, bytes], None] = {}
+        self._listed: OrderedDict[tuple[Address, bytes], None] = OrderedDict()
         procedures = (self._mnt, self._dump, self._umnt, self._umntall, self._export)
         lists = dict.fromkeys((_DUMP, _EXPORT), lambda _: DATA_BYTES_MAX)
         refusals = {_MNT: uint(nfsstat3.NFS3ERR_ACCES)}
@@ -68,9 +70,7 @@ class Mounts:
             log.warning("%s cannot mount %r: %s", call.peer.address, os.fsdecode(path), status.name)
             return uint(status if status in _MOUNTSTAT3 else nfsstat3.NFS3ERR_IO)
         log.info("%s mounts %r", call.peer.address, os.fsdecode(path))
-        self._listed[call.peer.address, path] = None
-        if len(self._listed) > LISTED_MAX:
-            del self._listed[next(iter(self._listed))]
+        remember(self._listed, (call.peer.address, path), None, LISTED_MAX)
         return uint(nfsstat3.NFS3_OK) + opaque(handle) + uints(1, AUTH_SYS)
 
     async def _handle_of(self, call: RpcCall, path: bytes) -> bytes:
@@ -90,7 +90,7 @@ class Mounts:
         return b""
 
     async def _umntall(self, call: RpcCall) -> bytes:
-        self._listed = {mount: None for mount in self._listed if mount[0] != call.peer.address}
+        self._listed = OrderedDict.fromkeys(mount for mount in self._listed if mount[0] != call.peer.address)
         return b""
 
     async def _export(self, call: RpcCall) -> bytes:

@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, wcc_data
 
 ATTRIBUTES_MAX: Final = 65_536
@@ -41,10 +42,7 @@ class AttributeCache:
             newest, when = held
             if newest.ctime > attributes.ctime or (newest.ctime == attributes.ctime and when > asked):
                 return
-            known.move_to_end(obj)
-        known[obj] = (attributes, asked)
-        if len(known) > self._capacity:
-            known.popitem(last=False)
+        remember(known, obj, (attributes, asked), self._capacity)
 
     def learn_wcc(self, obj: int, wcc: wcc_data, asked: float) -> None:
         """Keep what an update said of an object that it changed; if it said nothing, what was known is void."""

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, NamedTuple, TypeAlias
 
+from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536
@@ -247,10 +248,7 @@ class NameCache:
     def _begin(self, attributes: fattr3, asked: float) -> _Directory:
         directory = attributes.fileid
         known = _Directory(next(self._epochs), attributes.ctime, asked, bool(attributes.mode & _STICKY))
-        self._directories[directory] = known
-        self._directories.move_to_end(directory)
-        if len(self._directories) > DIRECTORIES_MAX:
-            self._directories.popitem(last=False)
+        remember(self._directories, directory, known, DIRECTORIES_MAX)
         return known
 
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:
