@@ -1,12 +1,25 @@
 """qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol.
 
+    for people and programs  cli, api
+    tools                    admin, fsck, dump, upkeep, scan, metrics, deploy; bench, adversary
+    processes                daemons
+    front ends and servers   fuse_client, nfsd; server, block_server
+    file layer               vfs, blocks, nfs
+    machine and network      host, driver, cluster, net, base
+    objects                  objects, own_types
+    protocols, without I/O   protocol, delegation, registers
+
+Imports point one way, by the layers in pyproject.toml; docs/internals/architecture.md explains them.  ``native`` loads
+compiled code in place of the sources.
+
 docs/reference/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
 """
 
 from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
-from qunfs import native, old_names, release
+from qunfs import native, old_names
+from qunfs.base import release
 
 __version__ = release.version()
 

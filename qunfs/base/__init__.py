@@ -1,1 +1,1 @@
-"""What every layer above the protocol may use: paths, errors of the system, bounded tables, the collector."""
+"""Helpers that know nothing of clusters: files, errors of the system, bounded tables, wording, the version."""

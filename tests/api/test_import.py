@@ -19,7 +19,8 @@ def loaded_by(program: str) -> set[str]:
 def test_importing_loads_no_library_and_none_of_the_parts():
     loaded = loaded_by("import qunfs; assert set(qunfs.__all__) <= set(dir(qunfs))")
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"qunfs"}
-    assert not loaded & {f"qunfs.{module.name}" for module in pkgutil.iter_modules(qunfs.__path__) if module.ispkg}
+    ours = {name.removeprefix("qunfs.") for name in loaded if name.startswith("qunfs.")}
+    assert ours == {"native", "old_names", "base", "base.release"}
 
 
 def test_no_name_needs_fuse_or_the_parser_of_commands():

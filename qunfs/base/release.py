@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-FILE: Final = Path(__file__).with_name("version.txt")
+FILE: Final = Path(__file__).parent.with_name("version.txt")
 UNTAGGED: Final = "0.1.1"
 """What commits are counted from until one has a tag: above 0.1.0, as which the first two releases are installed."""
 UNKNOWN: Final = "+unknown"
