@@ -1,4 +1,4 @@
-"""Methods on the root of a file's replicated contents (docs/guides/contents.md).  Replicas never see the blocks."""
+"""Methods on the root of a file's replicated contents (file-layer.md).  Replicas never see the blocks."""
 
 from typing import Final
 

@@ -12,7 +12,7 @@ SKIP = "docs/internals/protocol.md, skip rule"
 KEPT = "docs/internals/protocol.md, kept versions"
 RESTING = "docs/internals/protocol.md, objects at rest"
 DAMAGE = "docs/internals/protocol.md, damaged objects"
-FORMATS = "docs/guides/upgrade.md, formats"
+FORMATS = "docs/reference/formats.md, formats"
 
 RULES = "tests/protocol/test_rules_acceptance.py"
 VERSIONS = "tests/store/test_versions.py"
