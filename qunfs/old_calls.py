@@ -9,9 +9,11 @@ from dataclasses import dataclass, fields
 from functools import partial, wraps
 from typing import Any, Final
 
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.protocol.model.classify import Proof
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.history import Kind
+from qunfs.scan.replica_status import ReplicaStatus
 
 Function = Callable[..., Any]
 
@@ -144,3 +146,80 @@ class _OldClass:
             self._adapter(partial(self._new.__init__, instance), *args, **kwargs)
 
         return (type(self._new.__name__, (self._new,), {"__slots__": (), "__init__": init}),)
+
+
+# The status of replicas was a dict for each: an answer, or a row of ``status --json``.
+
+
+def taking_answers(new: Function, /, loaded: Any, *args: Any, **kwargs: Any) -> Any:
+    """The cluster and its replicas' answers or rows came first, where there is a ClusterStatus now."""
+    told, *rest = args or [kwargs.pop("answers" if "answers" in kwargs else "rows")]
+    return new(_status(loaded, told), *rest, **kwargs)
+
+
+def suspects(new: Function, /, loaded: Any, records: Any, rows: Any, others: Any = ()) -> Any:
+    """The rows came after the records."""
+    return new(_status(loaded, rows), records, others)
+
+
+def progress(new: Function, /, server: int, answer: Any) -> Any:
+    """The answer was not parsed."""
+    return new(server, ReplicaStatus(answer))
+
+
+def learning(new: Function, /, answers: Any) -> Any:
+    """No cluster was needed."""
+    return new(_status(None, answers))
+
+
+def faults_left(new: Function, /, loaded: Any, usable: int) -> Any:
+    """The ready replicas were a bitmap."""
+    return new(_status(loaded, [{} if usable >> server & 1 else None for server in range(loaded.n)]))
+
+
+def replica_rows(new: Function, /, loaded: Any, answers: Any, why: Any = None) -> Any:
+    """Rows also had ``suspects``."""
+    status = new(loaded, answers, why)
+    told = {server: {"suspects": one.suspects} for server, one in status.replicas.items()}
+    return [row | told.get(row["server"], {}) for row in status.rows()]
+
+
+def refusing(_new: Function, /, rows: Any) -> Any:
+    """Now ``wrong_clocks``."""
+    return _status(None, rows).wrong_clocks
+
+
+def is_learning(new: Function, /, answer: Any) -> Any:
+    """Now ``is_rebuilding``."""
+    return answer is not None and new(answer).is_rebuilding
+
+
+def is_whole(new: Function, /, answer: Any) -> Any:
+    """Now ``is_ready``."""
+    return answer is not None and new(answer).is_ready
+
+
+def is_full(new: Function, /, row: Any) -> Any:
+    """Now an attribute."""
+    return new(row).is_full
+
+
+def version_of(new: Function, /, answer: Any) -> Any:
+    """Now ``file_version``."""
+    return new(answer or {}).file_version
+
+
+def figure(new: Function, /, answer: Any, key: str) -> Any:
+    """Now ``count``."""
+    return new(answer).count(key)
+
+
+def servers(new: Function, /, some: Any) -> Any:
+    """There was no other noun."""
+    return new("server", some)
+
+
+def _status(loaded: Any, told: Any) -> ClusterStatus:
+    by_server = {one.get("server", at): one for at, one in enumerate(told) if one is not None}
+    running = {server: one for server, one in by_server.items() if one.get("state", "running") == "running"}
+    return ClusterStatus(loaded, [running.get(server) for server in range(max(running, default=-1) + 1)])

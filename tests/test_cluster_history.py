@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.admin import members
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.older import older
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, bundling, changing, create, load, taken
@@ -249,11 +250,11 @@ def test_a_stored_file_names_a_retired_index(tmp_path: Path) -> None:
 def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path, Path]) -> None:
     ours, theirs = map(load, forked)
     answers = [{"file_version": 2, "file_hash": link_of(theirs)[1]}]
-    assert ["a fork" in one.text for one in older(ours, answers, ())] == [True]
-    assert older(theirs, answers, ()) == []
-    members._require_newest(theirs, answers)
+    assert ["a fork" in one.text for one in older(ClusterStatus(ours, answers), ())] == [True]
+    assert older(ClusterStatus(theirs, answers), ()) == []
+    members._require_newest(ClusterStatus(theirs, answers))
     with pytest.raises(LocalError, match="not made from the file of replica 0"):
-        members._require_newest(ours, answers)
+        members._require_newest(ClusterStatus(ours, answers))
 
 
 def test_the_hashes_of_a_written_file_stay_what_they_are(tmp_path: Path) -> None:

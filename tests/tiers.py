@@ -56,6 +56,7 @@ TIERS: Final = {
     "cli/test_demo_story.py": FULL,
     "cli/test_dump.py": LONG,
     "cli/test_dump.py::test_another_cluster_shows_the_same_tree_with_a_copy_of_the_contents_and_spares_the_first": FULL,
+    "cli/test_empty_start.py": FULL,
     "cli/test_end_to_end.py": FULL,
     "cli/test_end_to_end.py::test_a_killed_mount_can_be_cleared_and_made_again": LONG,
     "cli/test_end_to_end.py::test_a_mount_whose_replicas_are_all_down_can_be_detached": LONG,

@@ -1,31 +1,44 @@
-"""Asking all replicas at once how they are."""
+"""Asking all replicas at once how they are, as a client."""
 
 import os
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
+import trio
+
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.base.exception_groups import main_error
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Client, Cluster
-    from qunfs.driver.client import QuClient
-    from qunfs.protocol.model.operation import Credentials
+from qunfs.cluster import Client, Cluster
+from qunfs.driver.client import QuClient, open_client
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.operation import Credentials
 
 ANSWER_SECONDS_MAX: Final = 3.0
+
+
 _STATUS_SECONDS: Final = 2.0
 """On top of the time for connecting."""
+
 
 T = TypeVar("T")
 
 
-def ask(loaded: "Cluster", client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
-    """What each replica says about itself, in order; None for one that does not answer in time.
+def cluster_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
+    """Asked through a client of its own.  Raises LocalError when its keys are not here."""
+    why: dict[int, str] = {}
+    return ClusterStatus(loaded, ask(loaded, client, why), why)
 
-    ``why`` is filled with the reasons, by replica, as far as they are known.
-    """
 
-    async def run(core: "QuClient") -> list[dict[str, Any] | None]:
-        answers = await _answers(core, range(loaded.n), _STATUS_SECONDS)
+async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:
+    """Asked through a client that runs, without waiting for those that it has failed to reach."""
+    return ClusterStatus(core.cluster, await ask_all(core, seconds), core.why_unreached())
+
+
+def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
+    """What each replica sends; None if it does not answer in time.  ``why`` gets the reasons that are known."""
+
+    async def run(core: QuClient) -> list[dict[str, Any] | None]:
+        answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)
         if why is not None:
             why.clear()
             why.update(core.why_unreached())
@@ -34,14 +47,13 @@ def ask(loaded: "Cluster", client: str | None, why: dict[int, str] | None = None
     return with_client(loaded, client, run)
 
 
-async def ask_all(core: "QuClient", seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
+async def ask_all(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
     """The same through a client that runs, without waiting for those that it has failed to reach."""
-    return await _answers(core, set(range(core.cluster.n)).difference(core.why_unreached()), seconds)
+    return await answers_of(core, set(range(core.cluster.n)).difference(core.why_unreached()), seconds)
 
 
-async def _answers(core: "QuClient", servers: Iterable[int], seconds: float) -> list[dict[str, Any] | None]:
-    import trio
-
+async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> list[dict[str, Any] | None]:
+    """The same of some replicas only."""
     answers: list[dict[str, Any] | None] = [None] * core.cluster.n
 
     async def one(server: int) -> None:
@@ -53,12 +65,8 @@ async def _answers(core: "QuClient", servers: Iterable[int], seconds: float) -> 
     return answers
 
 
-def with_client(loaded: "Cluster", client: str | None, work: "Callable[[QuClient], Awaitable[T]]") -> T:
+def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
     """Do something with a client of its own.  An error comes out as itself, and not in a group."""
-    import trio
-
-    from qunfs.driver.client import open_client
-    from qunfs.objects import REGISTRY
 
     async def run() -> T:
         async with open_client(loaded, client, REGISTRY) as core:
@@ -70,9 +78,8 @@ def with_client(loaded: "Cluster", client: str | None, work: "Callable[[QuClient
         raise main_error(group) from None
 
 
-def credentials_of(client: "Client") -> "Credentials":
+def credentials_of(client: Client) -> Credentials:
     """Root if a client may act for root, or else this user, or else somebody for whom it may."""
-    from qunfs.protocol.model.operation import Credentials
 
     def allowed(own: int, lowest: int, highest: int) -> int:
         lowest = max(lowest, int(client.squash != "none"))

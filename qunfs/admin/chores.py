@@ -1,18 +1,18 @@
 """Having the replicas do their chores now, and waiting for them; not for ever, for some may lie."""
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
 import trio
 
 from qunfs.admin.causes import cause_of
-from qunfs.admin.disks import is_full
-from qunfs.admin.learners import figure, is_learning, is_whole
 from qunfs.base.words import named
 from qunfs.driver.client import QuClient
+from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of
+from qunfs.scan.replica_status import ReplicaStatus
 
 BURIAL_PASSES: Final = 3
 """Replicas close an object in one pass, and hear in the next that a quorum has; in the third, late ones follow."""
@@ -21,8 +21,6 @@ _ANSWER_S: Final = 2.0
 _PATIENCE_S_MIN: Final = 5.0
 """More than a replica's pause between two rewrites."""
 _STILL_AT_IT: Final = "takes longer than --wait allows, and goes on by itself"
-
-Told = Mapping[str, Any]
 
 
 class _Left(Exception):
@@ -56,7 +54,7 @@ class Chores:
         """Have all bury what may be buried."""
         for number in range(1, BURIAL_PASSES + 1):
             await self._together(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
-            if not any(figure(self.told[server] or {}, "dead_objects") for server in self._taking_part()):
+            if not any(ReplicaStatus(self.told[server] or {}).count("dead_objects") for server in self._taking_part()):
                 return
 
     async def rest(self) -> None:
@@ -74,9 +72,9 @@ class Chores:
     async def _rewrite(self, server: int, patience: trio.CancelScope) -> None:
         reached = -1
 
-        def on_told(told: Told) -> None:
+        def on_told(told: ReplicaStatus) -> None:
             nonlocal reached
-            percent = min(100, int(figure(told, "rewriting")))
+            percent = told.rewrite_percent or 0
             if percent > reached:
                 reached, patience.deadline = percent, trio.current_time() + self._wait_s
             self._show(f"replica {server} rewrites its database: {reached}%")
@@ -87,7 +85,7 @@ class Chores:
         """When only as many are at it as may lie, they get as long again as it has taken, and the wait."""
         busy, began = set(self._taking_part()), trio.current_time()
 
-        def on_told(_: Told) -> None:
+        def on_told(_: ReplicaStatus) -> None:
             self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
             if nursery.cancel_scope.deadline == math.inf and not quorums.exceeds_malevolent(mask_of(list(busy))):
                 nursery.cancel_scope.deadline = 2 * trio.current_time() - began + self._wait_s
@@ -102,7 +100,7 @@ class Chores:
                 nursery.start_soon(one, server)
         self.left.update(dict.fromkeys(busy, _STILL_AT_IT))
 
-    async def _follow(self, server: int, chore: Chore, on_told: Callable[[Told], None]) -> None:
+    async def _follow(self, server: int, chore: Chore, on_told: Callable[[ReplicaStatus], None]) -> None:
         """Ask for a chore; this returns when it is done, or the replica is left out."""
         try:
             first = told = await self._begin(server, chore)
@@ -111,28 +109,28 @@ class Chores:
                 on_told(told)
                 await trio.sleep(_ASK_EVERY_S)
                 before, told = told, await self._ask(server, Chore.NONE)
-                if figure(told, "uptime_s") < figure(before, "uptime_s"):
+                if told.count("uptime_s") < before.count("uptime_s"):
                     raise _Left("has started again meanwhile")
-            if chore is Chore.REWRITE and figure(told, "rewrites") <= figure(first, "rewrites"):
-                raise _Left(f"has not rewritten its database: {str(told.get('rewrite_failure'))[:400]}")
+            if chore is Chore.REWRITE and told.count("rewrites") <= first.count("rewrites"):
+                raise _Left(f"has not rewritten its database: {told.rewrite_failure}")
         except _Left as why:
             self.left[server] = str(why)
 
-    async def _begin(self, server: int, chore: Chore) -> Told:
+    async def _begin(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + _PATIENCE_S_MIN / 2
-        while (told := await self._ask(server, chore)).get("chore") != chore:
+        while (told := await self._ask(server, chore)).count("chore") != chore:
             if trio.current_time() > until:
                 raise _Left("ignores this client; check that it has the newest cluster.toml")
             await trio.sleep(_ASK_EVERY_S)
         return told
 
-    async def _ask(self, server: int, chore: Chore) -> Told:
+    async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + self._wait_s / 2
         while (told := await self._core.server_status(server, _ANSWER_S, chore)) is None:
             if server in self._core.why_unreached() or trio.current_time() > until:
                 raise _Left(self._silence(server))
         self.told[server] = told
-        return told
+        return ReplicaStatus(told)
 
     def _taking_part(self) -> list[int]:
         return [server for server in range(len(self.told)) if server not in self.left]
@@ -141,15 +139,15 @@ class Chores:
         return f"does not answer ({cause_of(self._core.why_unreached().get(server))})"
 
 
-def _is_done(chore: Chore, first: Told, told: Told) -> bool:
+def _is_done(chore: Chore, first: ReplicaStatus, told: ReplicaStatus) -> bool:
     if chore is Chore.BURY:
-        return figure(told, "burial_passes") > figure(first, "burial_passes")
-    return not told.get("sweep_hurried") if chore is Chore.REST else "rewriting" not in told
+        return told.count("burial_passes") > first.count("burial_passes")
+    return not told.count("sweep_hurried") if chore is Chore.REST else told.rewrite_percent is None
 
 
-def _require_able(chore: Chore, told: Told) -> None:
+def _require_able(chore: Chore, told: ReplicaStatus) -> None:
     """Raises _Left for a replica that puts its chores off."""
-    if not is_whole(told):
-        raise _Left("is rebuilding" if is_learning(told) else "is starting")
-    if told.get("room") == "none" if chore is Chore.BURY else is_full(told):  # burial frees pages within the file
+    if not told.is_ready:
+        raise _Left("is rebuilding" if told.is_rebuilding else "is starting")
+    if told.room is Room.NONE if chore is Chore.BURY else told.is_full:  # burial frees pages within the file
         raise _Left("has too little free space on its disk; free some there")

@@ -1,113 +1,104 @@
-"""How the replicas are, a row for each, and what follows from that for operations."""
+"""The status of a cluster: what its replicas say about themselves, and what follows from that for operations."""
 
 import errno
-import math
 import os
-from collections.abc import Mapping, Sequence
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from itertools import combinations
+from typing import Any, Final
 
 from qunfs.admin.causes import CLOCK, cause_of
-from qunfs.admin.links import unreached_untrusted
+from qunfs.cluster import Cluster
+from qunfs.host.processes import replica_pid
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of, servers_of
+from qunfs.scan.replica_status import ReplicaStatus
 
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
-
+Answers = Sequence[Mapping[str, Any] | None]
+"""What each replica has sent; None for those that have not answered."""
 Row = dict[str, Any]
-
 
 NOT_RUNNING: Final = "not running"
 """The state of a replica of this machine that has no process; one elsewhere that does not answer is silent."""
-
-
+REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
+"""A correct replica refuses the updates of a client whose clock is further off."""
 _NOBODY: Final = os.strerror(errno.ECONNREFUSED)
 
 
-FIGURES: Final = {
-    "updates": ("method", "answered"),
-    "queries": ("queries",),
-    "repairs": ("barrier", "copy", "adopted"),
-    "object syncs": ("syncs",),
-}
-"""What a replica's counters add up to, since it started."""
+class ClusterStatus:
+    """One look at all replicas.  ``why`` has the reasons of those that have not answered, as far as they are known."""
+
+    def __init__(self, cluster: Cluster, answers: Answers, why: Mapping[int, str] | None = None) -> None:
+        self.cluster, self._why = cluster, dict(why or {})
+        self.replicas = {server: ReplicaStatus(told) for server, told in enumerate(answers) if told is not None}
+        """Those that have answered, by number."""
+        ahead = {server: one.clock_ahead_s for server, one in self.replicas.items() if one.clock_ahead_s is not None}
+        ordered = sorted(ahead.values()) or [0.0]
+        self.clock_ahead_s = (
+            ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]
+        ) / 2  # statistics loads slowly
+        """How far most replicas' clocks are ahead of this machine's."""
+        self.clocks_off_s = {server: seconds - self.clock_ahead_s for server, seconds in ahead.items()}
+        self.wrong_clocks = [server for server, off in self.clocks_off_s.items() if abs(off) > REFUSED_S]
+        """The replicas that refuse the updates of a client whose clock agrees with most."""
+
+    def those(self, test: Callable[[ReplicaStatus], object]) -> list[int]:
+        """The replicas that have answered, and of which something is true."""
+        return [server for server, one in self.replicas.items() if test(one)]
+
+    def silent(self) -> list[int]:
+        """The replicas that have not answered."""
+        return [server for server in range(self.cluster.n) if server not in self.replicas]
+
+    def cause(self, server: int) -> str | None:
+        """Why a replica takes no part, in a word or two."""
+        if server not in self.replicas:
+            return cause_of(self._why.get(server))
+        return CLOCK if server in self.wrong_clocks else None
+
+    def unreached(self, server: int) -> dict[int, str]:
+        """Whom a replica says that it cannot reach, with the cause.  None of its own words come through."""
+        told = self.replicas[server].unreached if server in self.replicas else {}
+        return {other: cause_of(told[other]) for other in range(self.cluster.n) if other in told and other != server}
+
+    def rows(self) -> list[Row]:
+        """The replicas as ``status --json`` has them: place, process and state, and what each says about itself."""
+        rows = []
+        for server, address in enumerate(self.cluster.servers):
+            one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
+            row = {
+                **(one.values if one else {}),
+                "server": server,
+                "address": f"{address.host}:{address.port}",
+                "pid": pid,
+            }
+            if one is None and server in self._why:
+                row["reason"] = self._why[server]
+            row["cause"] = self.cause(server)
+            row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
+            is_absent = pid is None and self._why.get(server, _NOBODY).endswith(_NOBODY)
+            row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
+            rows.append(row)
+        return rows
 
 
-ROOM: Final = {
-    "live objects": "live_objects",
-    "removed": "dead_objects",
-    "tombstones": "tombstones",
-    "in use": "bytes_used",
-    "on disk": "bytes_on_disk",
-}
-"""What a replica holds: the heading, and the key in its status."""
+def faults_left(status: ClusterStatus) -> int:
+    """How many more replicas may fail, whichever they are, until operations wait."""
+    quorums, ready = status.cluster.quorums, mask_of(status.those(lambda one: one.is_ready))
+    if isinstance(quorums, ThresholdQuorums):
+        return min(quorums.t, max(0, ready.bit_count() - quorums.q))
+    for more in range(1, quorums.t + 1):
+        if not all(quorums.contains_quorum(ready & ~mask_of(some)) for some in combinations(servers_of(ready), more)):
+            return more - 1
+    return quorums.t
 
 
-def replica_rows(
-    loaded: "Cluster", answers: Sequence[dict[str, Any] | None], why: Mapping[int, str] = MappingProxyType({})
-) -> list[dict[str, Any]]:
-    """One row per replica: its place, process and state, and whatever it says about itself, or ``why`` it does not."""
-    from qunfs.admin.clocks import refusing
-    from qunfs.host.processes import replica_pid
-
-    rows = []
-    for server, answer in zip(loaded.servers, answers, strict=True):
-        pid = replica_pid(loaded, server.index)
-        is_nobody_there = why.get(server.index, _NOBODY).endswith(_NOBODY)
-        silent = NOT_RUNNING if pid is None and is_nobody_there and loaded.is_here(server.index) else "silent"
-        row: dict[str, Any] = {"server": server.index, "address": f"{server.host}:{server.port}", "pid": pid}
-        if answer is None and server.index in why:
-            row["reason"] = why[server.index]
-        row["cause"] = cause_of(why.get(server.index)) if answer is None else None
-        row["unreached"] = unreached_untrusted((answer or {}).get("unreached"), server.index, loaded.n)
-        rows.append({**_sound(answer or {}), **row, "state": silent if answer is None else "running"})
-    for index in refusing(rows):
-        rows[index]["cause"] = CLOCK
-    return rows
-
-
-def _sound(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """What a replica says about itself, as far as it makes sense: it may lie, or be of another release.
-
-    Figures are numbers, and ``suspects`` is left to who reads it.
-    """
-    sound: dict[str, Any] = {}
-    for name, value in answer.items():
-        is_figure = name in ("uptime_s", *ROOM.values()) or any(name in keys for keys in FIGURES.values())
-        if isinstance(value, int | float):
-            if math.isfinite(value) and (value >= 0 or not is_figure):
-                sound[name] = value
-        elif not is_figure and isinstance(value, str) and value.isprintable():
-            sound[name] = value
-    told = answer.get("suspects")
-    return {**sound, "suspects": told} if isinstance(told, tuple | list) else sound
-
-
-def faults_left(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> int:
-    """How many more replicas may fail until operations wait."""
-    from qunfs.admin import learners
-    from qunfs.protocol.model.quorum import mask_of
-
-    whole = [row["server"] for row in rows if row["state"] == "running" and learners.is_whole(row)]
-    return learners.faults_left(loaded, mask_of(whole))
-
-
-def what_is_missing(loaded: "Cluster", rows: Sequence[dict[str, Any]]) -> str | None:
-    """What operations wait for, judged by who answers, whose clock is right and who is whole; None if a quorum is."""
-    from qunfs.admin.clocks import refusing
-    from qunfs.admin.learners import is_whole
-    from qunfs.protocol.model.quorum import ThresholdQuorums, mask_of
-
-    wrong = refusing(rows)
-    running = [row for row in rows if row["state"] == "running" and is_whole(row)]
-    answering = mask_of([row["server"] for row in running if row["server"] not in wrong])
-    needed = loaded.quorums.lacking(answering)
-    if not needed:
+def what_is_missing(status: ClusterStatus) -> str | None:
+    """What operations wait for; None if a quorum is ready and has the right time."""
+    quorums = status.cluster.quorums
+    usable = mask_of(status.those(lambda one: one.is_ready)) & ~mask_of(status.wrong_clocks)
+    if not (needed := quorums.lacking(usable)):
         return None
-    waiting = f"for {needed} of the replicas {_listed(loaded.quorums.helping(answering))}"
-    if needed == 1 or isinstance(loaded.quorums, ThresholdQuorums):
+    waiting = f"for {needed} of the replicas {', '.join(map(str, quorums.helping(usable)))}"
+    if needed == 1 or isinstance(quorums, ThresholdQuorums):
         return waiting
-    return f"{waiting}, such as {_listed(loaded.quorums.completion(answering))}"
-
-
-def _listed(servers: Sequence[int]) -> str:
-    return ", ".join(map(str, servers))
+    return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"

@@ -11,12 +11,12 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin import links, upkeep_health
-from qunfs.admin.asking import ask_all
-from qunfs.admin.cluster_status import Row, replica_rows
-from qunfs.admin.disks import is_full
-from qunfs.admin.learners import STARTING, is_learning, is_starting
-from qunfs.admin.older import forked, newest, version_of
+from qunfs.admin.asking import status_through
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.admin.disks import are_too_full
+from qunfs.admin.older import forked, newest
 from qunfs.admin.probing import probe_blocks, probe_names
+from qunfs.admin.rebuilding import STARTING
 from qunfs.admin.suspects import suspects
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -28,7 +28,6 @@ from qunfs.driver.registers import open_registers
 from qunfs.host import mounts
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.protocol.model.quorum import mask_of
 from qunfs.upkeep import records
 from qunfs.upkeep.schedule import Record
 
@@ -81,9 +80,9 @@ class _Check:
             if self._loaded.replicates_contents:
                 nursery.start_soon(self._try_blocks)
                 nursery.start_soon(self._read_upkeep)
-            rows, liars = await self._try_replicas()
-        problems = tuple(self._problems(rows, liars))
-        if failure := self._failure or self._what_cannot_be_written(rows):
+            status, liars = await self._try_replicas()
+        problems = tuple(self._problems(status, liars))
+        if failure := self._failure or self._what_cannot_be_written(status):
             return Verdict(Health.DOWN, failure, problems)
         if problems:
             return Verdict(Health.DEGRADED, f"reads and writes work; {counted(len(problems), 'problem')}", problems)
@@ -100,7 +99,7 @@ class _Check:
                 for job in upkeep_health.jobs_on(self._loaded):
                     self._upkeep[job] = await records.current(registers, job, self._client.name)
 
-    async def _try_replicas(self) -> tuple[list[Row], set[int]]:
+    async def _try_replicas(self) -> tuple[ClusterStatus, set[int]]:
         """How the replicas are, and which are proven to lie."""
 
         async def probe() -> None:
@@ -108,36 +107,37 @@ class _Check:
 
         async with open_client(self._loaded, self._client.name, REGISTRY) as core, trio.open_nursery() as nursery:
             nursery.start_soon(probe)
-            rows = replica_rows(self._loaded, await ask_all(core, self._seconds), core.why_unreached())
-        known = suspects(self._loaded, mounts.records(self._loaded), rows)
+            status = await status_through(core, self._seconds)
+        known = suspects(status, mounts.records(self._loaded))
         seen = {finding.server for finding in core.findings() if finding.proof}
-        return rows, seen | {suspect["server"] for suspect in known if suspect["proof"]}
+        return status, seen | {suspect["server"] for suspect in known if suspect["proof"]}
 
-    def _what_cannot_be_written(self, rows: list[Row]) -> str | None:
+    def _what_cannot_be_written(self, status: ClusterStatus) -> str | None:
         quorums, working = self._loaded.quorums, self._loaded.n - len(self._block_faults)
-        with_room = [row["server"] for row in rows if row["state"] == "running" and not is_full(row)]
-        if any(map(is_full, rows)) and quorums.lacking(mask_of(with_room)):
+        if are_too_full(status):
             return "nothing can be created: too few replicas have free space"
         if self._block_faults and working < copies(quorums):
             return f"a block was stored by {counted(working, 'block server')}, and needs {copies(quorums)}"
         return None
 
-    def _problems(self, rows: list[Row], liars: set[int]) -> Iterator[str]:
-        latest, forks = newest(self._loaded, rows), forked(self._loaded, rows)
-        for row in rows:
-            faults = {
-                row["cause"]: row["cause"],
-                "is rebuilding": is_learning(row),
-                STARTING: is_starting(row),
-                "serves, but too few others have noted how recent its data is": links.is_unnoted(row),
-                "disk full": is_full(row),
-                "has damaged data": row.get("damaged_objects"),
-                "uses an older cluster.toml": (version_of(row) or latest) < latest,
-                "uses a fork of this machine's cluster.toml": row["server"] in forks,
-            }
-            yield from (f"replica {row['server']}: {text}" for text, is_so in faults.items() if is_so)
-        yield from links.complaints(rows)
+    def _problems(self, status: ClusterStatus, liars: set[int]) -> Iterator[str]:
+        latest, forks = newest(status), forked(status)
+        for server in range(self._loaded.n):
+            if cause := status.cause(server):
+                yield f"replica {server}: {cause}"
+            if one := status.replicas.get(server):
+                faults = {
+                    "is rebuilding": one.is_rebuilding,
+                    STARTING: one.is_starting,
+                    "serves, but too few others have noted how recent its data is": one.is_unnoted,
+                    "disk full": one.is_full,
+                    "has damaged data": one.count("damaged_objects"),
+                    "uses an older cluster.toml": (one.file_version or latest) < latest,
+                    "uses a fork of this machine's cluster.toml": server in forks,
+                }
+                yield from (f"replica {server}: {text}" for text, is_so in faults.items() if is_so)
+        yield from links.complaints(status)
         yield from (f"block server {server}: {fault}" for server, fault in self._block_faults.items())
         yield from (f"server {server}: proven to lie" for server in sorted(liars))
-        up_s = sorted(row.get("uptime_s") or 0 for row in rows)[len(rows) // 2]
-        yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s)
+        up_s = sorted([0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()])
+        yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s[len(up_s) // 2])

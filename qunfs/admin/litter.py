@@ -1,12 +1,14 @@
 """How ``status`` and the commands that go through all objects tell of the clients that have littered."""
 
 import shlex
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from qunfs.base.words import counted
+from qunfs.protocol.model.quorum import completing
 
 if TYPE_CHECKING:
+    from qunfs.admin.cluster_status import ClusterStatus
     from qunfs.cluster import Cluster
 
 
@@ -28,24 +30,18 @@ def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
     return lines
 
 
-def littering(loaded: "Cluster", answers: Sequence[Mapping[str, Any] | None], now_ns: int) -> dict[int, int]:
+def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
     """By number, the clients that b+1 replicas say litter much of late, and how many ids that many have counted."""
-    from qunfs.protocol.model.quorum import completing
-
-    told, found = [_littering_untrusted((answer or {}).get("litter"), now_ns) for answer in answers], {}
-    for client in loaded.clients:
-        counts = {server: one[client.index] for server, one in enumerate(told) if client.index in one}
-        server = completing(loaded.quorums.exceeds_malevolent, sorted(counts, key=counts.__getitem__, reverse=True))
-        if server is not None:
-            found[client.index] = counts[server]
+    told: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
+    for teller, one in status.replicas.items():
+        for client, objects, until in one.litter:
+            if client in told and until > now_ns:
+                told[client][teller] = objects
+    found, are_enough = {}, status.cluster.quorums.exceeds_malevolent
+    for client, counts in told.items():
+        if (server := completing(are_enough, sorted(counts, key=counts.__getitem__, reverse=True))) is not None:
+            found[client] = counts[server]
     return found
-
-
-def _littering_untrusted(accounts: object, now_ns: int) -> dict[int, int]:
-    if not isinstance(accounts, tuple | list):
-        return {}
-    sound = [one for one in accounts if isinstance(one, tuple | list) and list(map(type, one)) == [int, int, int]]
-    return {client: objects for client, objects, until in sound if until > now_ns}
 
 
 def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:

@@ -1,21 +1,19 @@
-"""Who goes by an older cluster.toml than others, and who cannot reach a server because of that.
+"""Who uses an older cluster.toml than others, and who cannot reach a server because of that.
 
 Replicas and mounts say which version they have.  Of clients on other machines only the replicas know something: who is
 connected to some and not to others does not know the others' new keys, or cannot reach them for another reason.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
 
-from qunfs.protocol.model.quorum import mask_of, servers_of
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
-    from qunfs.host.mounts import MountRecord
-
-Answers = Sequence[Mapping[str, Any] | None]
-"""What each replica says about itself, None for those that say nothing."""
+from qunfs.admin.asking import cluster_status
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.base.words import named
+from qunfs.cluster import Cluster
+from qunfs.cluster.history import link_of
+from qunfs.host.mounts import MountRecord
+from qunfs.protocol.model.quorum import completing, mask_of, servers_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,48 +25,29 @@ class Older:
     text: str
 
 
-def version_of(answer: Mapping[str, Any] | None) -> int | None:
-    """The version of the file that a replica says it goes by."""
-    version = None if answer is None else answer.get("file_version")
-    return version if type(version) is int and version > 0 else None
-
-
-def newest(loaded: "Cluster", answers: Answers) -> int:
+def newest(status: ClusterStatus) -> int:
     """The newest version that there is for certain: this machine's, or one that more replicas have than can lie."""
-    found, tellers = loaded.version, 0
-    told = [(version, server) for server, answer in enumerate(answers) if (version := version_of(answer)) is not None]
-    for version, server in sorted(told, reverse=True):
-        tellers |= 1 << server
-        if loaded.quorums.exceeds_malevolent(tellers):
-            return max(found, version)
-    return found
+    told = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
+    teller = completing(status.cluster.quorums.exceeds_malevolent, sorted(told, key=told.__getitem__, reverse=True))
+    return max(status.cluster.version, 0 if teller is None else told[teller])
 
 
-def forked(loaded: "Cluster", answers: Answers) -> list[int]:
-    """The replicas that go by another file than the one which has their version in this machine's history."""
-    from qunfs.cluster.history import link_of
-
-    known = {*loaded.history, link_of(loaded)}
+def forked(status: ClusterStatus) -> list[int]:
+    """The replicas that use another file than the one which has their version in this machine's history."""
+    known = {*status.cluster.history, link_of(status.cluster)}
     versions = {version for version, _ in known}
-    return [
-        server
-        for server, answer in enumerate(answers)
-        if answer is not None
-        and (version := version_of(answer)) in versions
-        and isinstance(told := answer.get("file_hash"), str)
-        and (version, told) not in known
-    ]
+    return status.those(
+        lambda one: one.file_version in versions and one.file_hash and (one.file_version, one.file_hash) not in known
+    )
 
 
-def older(loaded: "Cluster", answers: Answers, records: "Sequence[MountRecord]") -> list[Older]:
+def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
     """All of them."""
-    latest = newest(loaded, answers)
-    found = []
+    loaded, latest, forks, found = status.cluster, newest(status), forked(status), []
     if loaded.version < latest:
         found.append(Older("this machine", loaded.version, f"{loaded.directory} has version {loaded.version}"))
-    forks = forked(loaded, answers)
-    for server, answer in enumerate(answers):
-        version = version_of(answer)
+    for server, one in status.replicas.items():
+        version = one.file_version
         if server in forks:
             text = f"replica {server} has another version {version}, a fork: first compare with qunfs client list"
             found.append(Older(f"replica {server}", version, text))
@@ -76,26 +55,27 @@ def older(loaded: "Cluster", answers: Answers, records: "Sequence[MountRecord]")
             found.append(Older(f"replica {server}", version, f"replica {server} uses version {version}"))
     names = {client.name for client in loaded.clients}
     for record in records:
-        if record.file_version < latest and record.client in names:  # others were removed, and never go by it
+        if record.file_version < latest and record.client in names:  # others were removed, and never use it
             text = f"{record.mountpoint} uses version {record.file_version}"
             found.append(Older(record.mountpoint, record.file_version, text))
-    for client, missed in cut_off(loaded, answers):
-        which = f"replica{'s' if missed & missed - 1 else ''} {', '.join(map(str, servers_of(missed)))}"
-        text = f"client {client} does not reach {which}, as if its cluster.toml were older"
+    for client, missed in cut_off(status):
+        text = (
+            f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
+        )
         found.append(Older(f"client {client}", None, text))
     return found
 
 
-def cut_off(loaded: "Cluster", answers: Answers) -> Iterator[tuple[str, int]]:
+def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
     """The clients that some replicas serve, more than can lie, and the bitmap of those that answer but not to them."""
-    serving: dict[int, int] = {}
-    for server, answer in enumerate(answers):
-        told = None if answer is None else answer.get("clients")
-        for client in told if isinstance(told, list | tuple) else ():
-            if type(client) is int:
-                serving[client] = serving.get(client, 0) | 1 << server
-    answering = mask_of([server for server, answer in enumerate(answers) if answer is not None])
-    for client in loaded.clients:
-        served = serving.get(client.index, 0)
-        if answering & ~served and loaded.quorums.exceeds_malevolent(served):
+    answering = mask_of(list(status.replicas))
+    for client in status.cluster.clients:
+        served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
+        if answering & ~served and status.cluster.quorums.exceeds_malevolent(served):
             yield client.name, answering & ~served
+
+
+def steady_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
+    """Asked a second time if a client seems cut off: it may just have been ending."""
+    status = cluster_status(loaded, client)
+    return cluster_status(loaded, client) if any(cut_off(status)) else status

@@ -4,22 +4,25 @@ import logging
 import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from qunfs.admin import units
+from qunfs.admin.empty_start import has_data, require_may_start_empty
 from qunfs.base.paths import is_root_visiting
+from qunfs.cluster import Cluster
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
 
 log = logging.getLogger(__name__)
 
 
-def of_this_machine(loaded: "Cluster") -> tuple[list[int], list[int]]:
-    """Its replicas, and those of them that run.  Raises LocalError when it has none."""
-    from qunfs.host import processes
+def running_here(loaded: Cluster) -> list[int]:
+    """The replicas that have a process on this machine."""
+    return [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
 
-    running = [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
+
+def of_this_machine(loaded: Cluster) -> tuple[list[int], list[int]]:
+    """Its replicas, and those of them that run.  Raises LocalError when it has none."""
+    running = running_here(loaded)
     here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
     if not here:
         raise LocalError(
@@ -30,19 +33,16 @@ def of_this_machine(loaded: "Cluster") -> tuple[list[int], list[int]]:
 
 
 def start(
-    loaded: "Cluster",
+    loaded: Cluster,
     servers: Sequence[int],
     arguments: Sequence[str],
     on_listening: Callable[[int], None],
     warn: Callable[[str], None] = log.warning,
 ) -> list[int]:
-    """Start replicas of this machine; those that have lost their data, and begin anew.
+    """Start replicas of this machine; those that have lost their data, and are rebuilt.
 
-    These come last, when the others can say whether there is one that should not begin yet.  Raises LocalError.
+    Those without data come last and are judged together: each by itself could not know of the rest.  Raises LocalError.
     """
-    from qunfs.admin import units
-    from qunfs.admin.learners import has_data, that_lost_data
-    from qunfs.host import processes
 
     def launch(some: Sequence[int]) -> None:
         if units.are_installed(loaded):
@@ -55,9 +55,7 @@ def start(
     empty = [server for server in servers if not has_data(loaded, server)]
     others = [server for server in servers if server not in empty]
     launch(others)
-    lost: list[int] = []
-    if len(empty) < loaded.n and empty and loaded.client_directory(loaded.client().name).is_dir():
-        lost = that_lost_data(loaded, empty)
+    lost = require_may_start_empty(loaded, empty) if 0 < len(empty) < loaded.n else []
     launch(empty)
     return lost
 

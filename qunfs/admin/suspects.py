@@ -4,18 +4,19 @@ Mounts of this machine are believed.  A replica may lie about others: what it te
 tell it than can lie.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.base.words import named
+from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
-
-if TYPE_CHECKING:
-    from qunfs.cluster import Cluster
-    from qunfs.host.mounts import MountRecord
 
 Suspect = dict[str, Any]
 _UNLESS: Final = "; unless who tells it lies"
 _LATEST_NS: Final = 1 << 62
+_GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
+"""What a replica can see of another."""
 
 
 def as_suspect(finding: Finding) -> Suspect:
@@ -41,42 +42,22 @@ def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
     return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
 
 
-def suspects(
-    loaded: "Cluster",
-    records: "Sequence[MountRecord]",
-    rows: Sequence[Mapping[str, Any]],
-    others: Sequence[Suspect] = (),
-) -> list[Suspect]:
+def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
     """What mounts and replicas hold against replicas, by replica, each with who tells it; proof comes first."""
     told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
-    told += [*_told_by_replicas(loaded, rows), *others]
+    told += [*_told_by_replicas(status), *others]
     return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))
 
 
-def _told_by_replicas(loaded: "Cluster", rows: Sequence[Mapping[str, Any]]) -> Iterator[Suspect]:
-    stories: dict[tuple[int, Ground], dict[int, Finding]] = {}
-    for row in rows:
-        for finding in _findings_untrusted(row.get("suspects"), loaded.n):
-            stories.setdefault((finding.server, finding.ground), {})[row["server"]] = finding
+def _told_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
+    stories: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    for teller, one in status.replicas.items():
+        for server, name, times, first, last in one.suspects:
+            if name in _GROUNDS and 0 <= server < status.cluster.n and times > 0 and 0 <= first <= last < _LATEST_NS:
+                stories.setdefault((server, _GROUNDS[name]), {})[teller] = (times, first, last)
     for (server, ground), by_teller in stories.items():
-        proof = is_vouched_for(loaded.quorums, server, by_teller)
-        times = max(finding.times for finding in by_teller.values())
-        first = min(finding.first_ns for finding in by_teller.values())
-        last = max(finding.last_ns for finding in by_teller.values())
-        text = text_of(ground, times, (), "")
-        if not proof:
-            text += _UNLESS
-        several = "s" if len(by_teller) > 1 else ""
-        tellers = f"replica{several} {', '.join(map(str, sorted(by_teller)))}"
-        yield {**as_suspect(Finding(server, ground, proof, times, first, last, text)), "told_by": tellers}
-
-
-def _findings_untrusted(value: object, n: int) -> Iterator[Finding]:
-    """What a replica says that it holds against others, as far as it makes sense."""
-    known = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
-    for told in value if isinstance(value, tuple | list) else ():
-        if not isinstance(told, tuple | list) or [type(field) for field in told] != [int, str, int, int, int]:
-            continue
-        server, name, times, first, last = told
-        if name in known and 0 <= server < n and times > 0 and 0 <= first <= last < _LATEST_NS:
-            yield Finding(server, known[name], False, times, first, last, "")
+        proof = is_vouched_for(status.cluster.quorums, server, by_teller)
+        counts, firsts, lasts = zip(*by_teller.values(), strict=True)
+        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNLESS)
+        finding = Finding(server, ground, proof, max(counts), min(firsts), max(lasts), text)
+        yield {**as_suspect(finding), "told_by": named("replica", sorted(by_teller))}

@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Iterable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Literal
 
 from qunfs.admin import starting, units, upkeep_beside
@@ -38,9 +37,7 @@ def start_cluster(
     here, running = starting.of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     install(loaded, here, running, kinds)
-    with ThreadPoolExecutor(1) as thread:  # the checks may run trio, and so may the caller
-        lost = thread.submit(starting.start, loaded, missing, ["--durability", durability], lambda _: None).result()
-    for server in lost:
+    for server in starting.start(loaded, missing, ["--durability", durability], lambda _: None):
         log.warning("%s", starting.has_lost_data(loaded.directory, server))
     if loaded.replicates_contents:
         require_running(loaded, missing)

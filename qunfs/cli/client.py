@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.admin.members import RECONNECT_SECONDS, require_newest
-from qunfs.cli.members import await_clients, directory_and, take_over, tell_others
+from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -123,6 +122,7 @@ def add(
 
     Exit codes: 0 added, 1 not added, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.members import require_newest
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
@@ -148,6 +148,7 @@ def remove(first: First, second: Second = None) -> None:
 
     Exit codes: 0 removed, 1 not removed, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.members import require_newest
     from qunfs.cluster import changing
     from qunfs.host import mounts
 
@@ -175,6 +176,7 @@ def rotate(first: First, second: Second = None) -> None:
 
     Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.members import require_newest
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)
@@ -202,6 +204,7 @@ def quota(
 
     Exit codes: 0 set, 1 not set, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.members import require_newest
     from qunfs.cluster import changing
 
     directory, name = directory_and(first, second)

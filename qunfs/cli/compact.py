@@ -7,16 +7,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.cluster_status import ROOM, Row, replica_rows
 from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.words import counted, named, size
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
 from qunfs.cli.output import Status
 from qunfs.cli.progress import not_done, rarely
-from qunfs.cli.replica_rows import room_cells
 from qunfs.cli.screen import columns, tell
 
 if TYPE_CHECKING:
+    from qunfs.admin.cluster_status import Row
     from qunfs.cluster import Cluster
     from qunfs.driver.client import QuClient
 
@@ -70,13 +69,14 @@ def compact(
 async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """The outcome, as --json has it."""
     from qunfs.admin.chores import Chores
+    from qunfs.admin.cluster_status import ClusterStatus
     from qunfs.fsck.ending import end_removed
     from qunfs.fsck.tidying import tidy
     from qunfs.scan.census import list_namespace
 
     loaded, chores = core.cluster, Chores(core, wait_s, show)
     await chores.look()
-    before = replica_rows(loaded, chores.told)
+    before = ClusterStatus(loaded, chores.told).rows()
     listing = await list_namespace(core, loaded.quorums, show)
     ended = await end_removed(core, listing, show)
     await tidy(core, listing, show)
@@ -84,7 +84,7 @@ async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) ->
     await chores.rest()
     await chores.rewrite()
     await chores.look()
-    rows = [_row(*both, chores.left) for both in zip(before, replica_rows(loaded, chores.told), strict=True)]
+    rows = [_row(*both, chores.left) for both in zip(before, ClusterStatus(loaded, chores.told).rows(), strict=True)]
     return {
         "replicas": rows,
         "bytes_freed": sum(row["bytes_freed"] for row in rows),
@@ -94,8 +94,10 @@ async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) ->
     }
 
 
-def _row(before: Row, after: Row, left: dict[int, str]) -> Row:
-    def fewer(key: str, first: Row, second: Row) -> int:
+def _row(before: "Row", after: "Row", left: dict[int, str]) -> "Row":
+    from qunfs.cli.replica_view import ROOM
+
+    def fewer(key: str, first: "Row", second: "Row") -> int:
         return max(0, int(first[key] - second[key])) if key in first and key in second else 0
 
     return {
@@ -108,6 +110,8 @@ def _row(before: Row, after: Row, left: dict[int, str]) -> Row:
 
 
 def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:
+    from qunfs.cli.replica_view import ROOM, room_cells
+
     rows = outcome["replicas"]
     cells = [(row["server"], *room_cells(row), size(row["bytes_freed"])) for row in rows]
     print(*columns(("replica", *ROOM, "freed"), cells, texts=1, needed=2 + len(ROOM)), sep="\n")

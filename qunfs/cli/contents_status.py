@@ -15,7 +15,7 @@ from qunfs.base.words import counted, size
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
-from qunfs.cli.replica_rows import explanations
+from qunfs.cli.replica_view import explanations
 from qunfs.cli.screen import columns, tell
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers

@@ -91,12 +91,11 @@ def _run(system: "System", view: "View", expected: "Counts", files: int, transac
 
 
 def _report(system: "System", story: "Story", result: "Result") -> "object":
-    from qunfs.admin.asking import ask
+    from qunfs.admin.asking import cluster_status
     from qunfs.cli.demo_view import tables
-    from qunfs.cli.status import replica_rows
 
     time.sleep(SETTLE_SECONDS)
-    rows = replica_rows(system.cluster, ask(system.cluster, None))
+    rows = cluster_status(system.cluster).rows()
     return tables(result, rows, story.roles, system.statistics())
 
 

@@ -11,11 +11,10 @@ from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, T
 from rich.table import Table
 from rich.text import Text
 
-from qunfs.admin.cluster_status import FIGURES
 from qunfs.bench.workloads.postmark.postmark import Phase, Result
 from qunfs.bench.workloads.postmark.postmark import Progress as PostmarkProgress
 from qunfs.cli.demo_story import Event
-from qunfs.cli.replica_rows import figures
+from qunfs.cli.replica_view import FIGURES, figures
 
 ALWAYS_COUNTED: Final = ("operations", "queries", "updates", "repairs")
 """Counters of the client that are told even when they are zero."""

@@ -2,9 +2,8 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from qunfs.admin import members
 from qunfs.base.words import named
 from qunfs.cli.output import Status, say
 from qunfs.old_names import attributes_of
@@ -13,6 +12,11 @@ __getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
+
+NOTICED_SECONDS: Final = 1.5
+"""By then clients have noticed that the file has changed; those that are mounts say so as well."""
+RECONNECT_SECONDS: Final = 0.5
+"""For a client whose connection a replica has ended, to have another one before the next replica ends its own."""
 
 
 def directory_and(first: str, second: str | None) -> tuple[Path, str]:
@@ -32,6 +36,8 @@ def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = No
 
 def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
     """Have the replicas that run on this machine reload the file; their numbers.  Raises LocalError."""
+    from qunfs.admin import members
+
     with Status() as status:
         running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
     if running:
@@ -40,10 +46,10 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
     return running
 
 
-def await_clients(
-    loaded: "Cluster", server: int | None = None, *, seconds_min: float = members.NOTICED_SECONDS
-) -> None:
+def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: float = NOTICED_SECONDS) -> None:
     """Wait for the clients of this machine, and name the mounts that take too long."""
+    from qunfs.admin import members
+
     for record in members.await_mounts(loaded, server, seconds_min):
         what = "uses an older cluster.toml" if record.file_version < loaded.version else f"has not reached {server}"
         say(f"{record.mountpoint} {what}; its log says why: {record.log}")

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, TypeVar
 
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -21,6 +21,8 @@ PROGRESS_EVERY_S: Final = 1.0
 
 PROGRESS_LINES_EVERY_S: Final = 10.0
 """Where each is a line of its own."""
+
+T = TypeVar("T")
 
 
 def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
@@ -52,3 +54,10 @@ def not_done(error: BaseException, failed: int) -> int:
     else:
         last_words("".join(traceback.format_exception(error)))
     return failed
+
+
+def finished(result: T | None) -> T:
+    """What ``run_as`` has returned.  Raises KeyboardInterrupt if it was interrupted."""
+    if result is None:
+        raise KeyboardInterrupt
+    return result

@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.admin.members import require_newest, require_others
 from qunfs.cli.members import await_clients, directory_and, take_over, tell_others
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -87,13 +86,14 @@ def replace(
     """
     from qunfs import cluster
     from qunfs.admin import units
+    from qunfs.admin.empty_start import require_may_replace
     from qunfs.cli.init import parse_address
     from qunfs.cluster import changing
 
     directory, server = _server(first, second)
     where = None if address is None else parse_address("--address", address)
     _require_that_it_can_go(directory, server, force)
-    _require_that_it_can_learn(cluster.load(directory), server, force)
+    require_may_replace(cluster.load(directory), server, force)
     loaded = changing.rotate_server(directory, server, where, anew=True)
     units.stop(loaded, [server])
     aside = changing.set_data_aside(loaded, server)
@@ -117,6 +117,7 @@ def _server(first: str, second: str | None) -> tuple["Path", int]:
 def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None:
     """Raises LocalError when operations would wait meanwhile; with ``force`` only when the change would be a fork."""
     from qunfs import cluster
+    from qunfs.admin.members import require_newest, require_others
 
     loaded = cluster.load(directory)
     loaded.server_directory(server)
@@ -124,33 +125,6 @@ def _require_that_it_can_go(directory: "Path", server: int, force: bool) -> None
         require_newest(directory)
     else:
         require_others(loaded, server)
-
-
-def _require_that_it_can_learn(loaded: "Cluster", server: int, force: bool) -> None:
-    """Raises LocalError when too few others may have data, also while they are stopped."""
-    from qunfs.admin.asking import ask
-    from qunfs.admin.learners import has_data, is_whole, require_redundancy, servers
-    from qunfs.cluster.model import is_loopback
-    from qunfs.protocol.model.quorum import mask_of
-
-    require_redundancy(loaded, server)
-    if force:
-        return
-    everybody, answers = range(loaded.n), ask(loaded, None)
-    empty = [one for one in everybody if loaded.is_here(one) and not has_data(loaded, one) and answers[one] is None]
-    if len(empty) == loaded.n:
-        if all(is_loopback(one.host) for one in loaded.servers):
-            return  # it has never run, so there is nothing to learn
-        empty = []  # these folders may be what qunfs init has left here of servers that run elsewhere
-    others = [one for one in everybody if one != server]
-    unsure = [one for one in others if one in empty or (loaded.servers[one].replacement and not is_whole(answers[one]))]
-    if not loaded.quorums.contains_quorum(mask_of(others) & ~mask_of(unsure)):
-        where = shlex.quote(str(loaded.directory))
-        raise LocalError(
-            f"a new server {server} could not be rebuilt: {servers(unsure)} may have no data. After a "
-            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
-            "than t, bring the data back"
-        )
 
 
 def _spread(loaded: "Cluster", server: int) -> list[int]:

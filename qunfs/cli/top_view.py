@@ -17,16 +17,15 @@ from rich.control import Control
 from rich.text import Text
 
 from qunfs.admin import links
-from qunfs.admin.asking import ask_all
-from qunfs.admin.cluster_status import FIGURES, Row, replica_rows
-from qunfs.admin.disks import is_full
-from qunfs.admin.learners import is_learning, is_starting
-from qunfs.cli.replica_rows import headline
+from qunfs.admin.asking import status_through
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.cli.replica_view import FIGURES, headline
 from qunfs.cli.screen import columns, wrapped
 from qunfs.cluster import Cluster
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.driver.client import QuClient
 from qunfs.host import mounts
+from qunfs.scan.replica_status import ReplicaStatus
 
 _Rates = Mapping[str, tuple[Sequence[str], float]]
 """By column: the counters that it adds up, and its unit."""
@@ -48,7 +47,7 @@ _OF_MOUNTS: Final[_Rates] = {
 
 class _Look(NamedTuple):
     at: float
-    rows: list[Row]
+    status: ClusterStatus
     records: dict[int, mounts.MountRecord]
     recorded_at: dict[int, float]
 
@@ -122,16 +121,16 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
 async def _look(core: QuClient) -> _Look:
     at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
     recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
-    return _Look(at, replica_rows(core.cluster, await ask_all(core), core.why_unreached()), records, recorded_at)
+    return _Look(at, await status_through(core), records, recorded_at)
 
 
 def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
     seconds = now.at - before.at
-    yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(loaded, now.rows)}; numbers are per second")
+    yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(now.status)}; numbers are per second")
     yield ""
-    rows = [_replica(old, new, seconds) for old, new in zip(before.rows, now.rows, strict=True)]
+    rows = [_replica(server, before.status, now.status, seconds) for server in range(loaded.n)]
     yield from columns(["replica", "state", *_OF_REPLICAS], rows, texts=2, needed=4)
-    for line in links.complaints(now.rows):
+    for line in links.complaints(now.status):
         yield from wrapped(line)
     if not now.records:
         return
@@ -143,11 +142,12 @@ def _picture(loaded: Cluster, before: _Look, now: _Look) -> Iterator[str]:
             yield from wrapped(f"{record.mountpoint}: {record.waiting}")
 
 
-def _replica(old: Row, new: Row, seconds: float) -> list[Any]:
-    states = {"rebuilding": is_learning(new), "starting": is_starting(new), "disk full": is_full(new)}
-    state = new["cause"] or next((state for state, is_so in states.items() if is_so), "running")
-    has_run_on = 0 < old.get("uptime_s", 0) < new.get("uptime_s", 0)
-    return [new["server"], state, *_rates(_OF_REPLICAS, old if has_run_on else None, new, seconds)]
+def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:
+    old, new = (status.replicas.get(server, ReplicaStatus({})) for status in (before, now))
+    states = {"rebuilding": new.is_rebuilding, "starting": new.is_starting, "disk full": new.is_full}
+    state = now.cause(server) or next((state for state, is_so in states.items() if is_so), "running")
+    has_run_on = 0 < old.count("uptime_s") < new.count("uptime_s")
+    return [server, state, *_rates(_OF_REPLICAS, old.values if has_run_on else None, new.values, seconds)]
 
 
 def _mount(pid: int, before: _Look, now: _Look) -> list[Any]:

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.admin.starting import has_lost_data, of_this_machine, start
 from qunfs.base.words import counted
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
 from qunfs.cli.output import Status, say
+from qunfs.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
@@ -48,6 +50,7 @@ def up(
     """
     from qunfs import cluster
     from qunfs.admin import upkeep_beside
+    from qunfs.admin.starting import has_lost_data, of_this_machine, start
     from qunfs.cluster import taken
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes

@@ -7,11 +7,13 @@ neither lies.
 import logging
 import math
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.admin.older import newest, version_of
+from qunfs.admin.asking import answers_of
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.admin.older import newest
 from qunfs.cluster import FILE_NAME
 from qunfs.protocol.model.evidence import Finding, Ground
 
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
 LOOK_EVERY_S: Final = 60.0
 """How often replicas are asked: a few hundred bytes each."""
+_ANSWER_S: Final = 2.0
 _DISAGREEMENTS: Final = (Ground.BAD_MACS, Ground.COMPLAINTS)
 
 log = logging.getLogger("qunfs.mount")
@@ -59,18 +62,11 @@ class FileVersions:
         return finding._replace(proof=False, text=finding.text + why)
 
     async def _look(self) -> None:
-        cluster, unreached = self._core.cluster, self._core.unreached()
-        answers: list[dict[str, Any] | None] = [None] * cluster.n
-
-        async def ask(server: int) -> None:
-            answers[server] = await self._core.server_status(server)
-
-        async with trio.open_nursery() as nursery:
-            for server in range(cluster.n):
-                if server not in unreached:
-                    nursery.start_soon(ask, server)
-        for server, answer in enumerate(answers):
-            version, before = version_of(answer), self._versions.get(server)
+        cluster = self._core.cluster
+        reached = set(range(cluster.n)).difference(self._core.unreached())
+        status = ClusterStatus(cluster, await answers_of(self._core, reached, _ANSWER_S))
+        for server, one in status.replicas.items():
+            version, before = one.file_version, self._versions.get(server)
             if version is None:
                 continue
             self._versions[server] = version
@@ -78,7 +74,7 @@ class FileVersions:
             if before is not None and before != version == cluster.version and came not in self._caught_up:
                 self._caught_up.add(came)
                 self._core.reconciled(server)
-        latest = newest(cluster, answers)
+        latest = newest(status)
         if latest > max(cluster.version, self._told):
             self._told = latest
             log.warning(

@@ -109,6 +109,7 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 def be_replica(request: ServeRequest) -> int:
     """Be a replica until SIGTERM or SIGINT; the exit code."""
     from qunfs import cluster
+    from qunfs.admin import empty_start
     from qunfs.cluster import taken
     from qunfs.daemons.listening import loopback_warnings
     from qunfs.host import processes, whereabouts
@@ -121,6 +122,8 @@ def be_replica(request: ServeRequest) -> int:
         throttle = log_to_standard_error()
         loaded = taken.checked(loaded)
         whereabouts.hold(loaded.run_directory)
+        if not empty_start.has_data(loaded, request.server):
+            empty_start.require_may_start_empty(loaded, [request.server])
         _load_types(loaded, request.server)
         for warning in loopback_warnings(loaded, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)

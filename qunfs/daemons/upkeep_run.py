@@ -14,9 +14,10 @@ from typing import Final, TypeVar
 import trio
 
 from qunfs import cluster
+from qunfs.admin.asking import answers_of
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import post_scrub, surveying
 from qunfs.admin.litter import litter_lines
-from qunfs.admin.older import version_of
 from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -83,15 +84,8 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
 
 async def _require_same_file(core: QuClient) -> None:
     """With an older file a run could ignore a longer grace, and with a newer one a commit could outlast a shorter."""
-    others: list[int] = []
-
-    async def ask(server: int) -> None:
-        if version_of(await core.server_status(server, PATIENCE_S)) not in (None, core.cluster.version):
-            others.append(server)
-
-    async with trio.open_nursery() as nursery:
-        for server in range(core.cluster.n):
-            nursery.start_soon(ask, server)
+    status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), PATIENCE_S))
+    others = status.those(lambda one: one.file_version not in (None, core.cluster.version))
     if core.cluster.quorums.exceeds_malevolent(mask_of(others)):
         raise LocalError(
             f"replicas use another version of {cluster.FILE_NAME} than upkeep on {socket.gethostname()}, "

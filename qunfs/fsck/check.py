@@ -15,8 +15,9 @@ from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.census import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
-from qunfs.scan.lagging import Lagging, by_server, has_lost
+from qunfs.scan.lagging import Lagging, by_server
 from qunfs.scan.namespace_database import Book
+from qunfs.scan.replica_status import ReplicaStatus
 from qunfs.scan.walk import Walk
 from qunfs.vfs.contents import ContentStore
 
@@ -130,9 +131,10 @@ class Check:
         forgetful = 0
         for server in range(self.quorums.n):
             reply = None if server in census.failures else await self.replicas.ask(server, StatusQuery(), PATIENCE_S)
-            if not isinstance(reply, StatusReply) or has_lost(server, reply.values):
+            status = ReplicaStatus(reply.values) if isinstance(reply, StatusReply) else None
+            if status is None or status.has_lost_data(server):
                 forgetful |= 1 << server
-            if isinstance(reply, StatusReply) and "stage" in reply.values:
+            if status is not None and not status.is_ready:
                 report.notes.append(
                     f"replica {server} has lost its data and still learns it from the others: do not stop another one"
                 )

@@ -10,6 +10,7 @@ from prometheus_client import Metric
 from qunfs.cluster import Cluster
 from qunfs.host.metrics_channel import Line, answer
 from qunfs.metrics import address, page
+from qunfs.scan.replica_status import ReplicaStatus
 
 if TYPE_CHECKING:
     from qunfs.server.service import Service
@@ -63,19 +64,18 @@ class ReplicaMetrics:
         told, make = self._line.ask(), self._of_replica
         if told is None or self._service is None:
             raise page.NoFigures
-        cluster = self._service.cluster
+        cluster, status = self._service.cluster, ReplicaStatus(told)
         yield from make.of(_REPLICA, told)
         yield make.one("updates_total", "Updates run.", told.get("method", 0) + told.get("answered", 0))
         repairs = {kind: told.get(kind, 0) for kind in ("barrier", "copy", "adopted")}
         yield make.by("kind", "repairs_total", "Repairs accepted.", repairs)
         names = {client.index: client.name for client in cluster.clients}
-        litter = {names[client]: objects for client, objects, _ in told["litter"] if client in names}
+        litter = {names[client]: objects for client, objects, _ in status.litter if client in names}
         yield make.by("client", "littered_ids", "Unused ids on which a client has left a record.", litter)
-        yield make.one("ready", "1 unless it is starting or learning its data from the others.", "stage" not in told)
-        unreached = dict(told["unreached"])
-        reached = {peer: peer not in unreached for peer in range(cluster.n) if peer != self._server}
+        yield make.one("ready", "1 unless it is starting or learning its data from the others.", status.is_ready)
+        reached = {peer: peer not in status.unreached for peer in range(cluster.n) if peer != self._server}
         yield make.by("peer", "reaches", "1 if it is connected to the other replica.", reached)
-        yield make.one("disk_full", "1 while it lacks room for new objects.", told["room"] != "enough")
+        yield make.one("disk_full", "1 while it lacks room for new objects.", status.is_full)
         yield make.one("clock_seconds", "The time by its clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)
         yield make.one("faults_tolerated", "Replicas that may fail, whichever they are: t.", cluster.t)

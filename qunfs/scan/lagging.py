@@ -4,7 +4,7 @@ A new version that changes nothing is given to all replicas.  One that lacks the
 from the others, as it would for the next change that somebody makes.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -30,13 +30,6 @@ _LOOK_S: Final = 0.2
 
 Due = dict[int, int]
 """Per object the bitmap of the replicas that should have its newest version and have not."""
-
-
-def has_lost(server: int, status: Mapping[str, object]) -> bool:
-    """Whether a replica says that it has ever lost what it had accepted, or may have."""
-    lives = status.get("lives")
-    own = lives[server] if isinstance(lives, tuple | list) and server < len(lives) else None
-    return bool(status.get("accepted_loss")) or (isinstance(own, tuple | list) and len(own) > 0 and own[0] != 0)
 
 
 class Lagging:

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.admin.clocks import complaints, refusing
-from qunfs.cli.status import what_is_missing
+from qunfs.admin.clocks import complaints
+from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
@@ -25,33 +25,30 @@ OTHER_CLOCK = "tests.support.other_clock"
 OFF = "this machine's clock is 1200 s behind those of the replicas"
 
 
-def rows(*ahead: float | None) -> list[dict[str, object]]:
-    return [
-        {"server": server, "state": "silent" if seconds is None else "running", "clock_ahead_s": seconds}
-        for server, seconds in enumerate(ahead)
-    ]
+def status_of(made: Cluster, *ahead: float | None) -> ClusterStatus:
+    return ClusterStatus(made, [None if seconds is None else {"clock_ahead_s": seconds} for seconds in ahead])
 
 
 def test_who_is_off_is_judged_by_most(made: Cluster) -> None:
-    assert complaints(made, rows(0.1, -0.2, 0.0, 1.0, 0.0, 2.0)) == []
-    assert complaints(made, rows(None, None, None, None, None, None)) == []
-    assert complaints(made, rows(0.0, 0.0, 60.0, 0.0, 0.0, 0.0)) == [
+    assert complaints(status_of(made, 0.1, -0.2, 0.0, 1.0, 0.0, 2.0)) == []
+    assert complaints(status_of(made, None, None, None, None, None, None)) == []
+    assert complaints(status_of(made, 0.0, 0.0, 60.0, 0.0, 0.0, 0.0)) == [
         "replica 2's clock is 60 s ahead of the others': set it"
     ]
-    assert complaints(made, rows(0.0, 0.0, 0.0, 0.0, -700.0, 0.0)) == [
+    assert complaints(status_of(made, 0.0, 0.0, 0.0, 0.0, -700.0, 0.0)) == [
         "replica 4's clock is 700 s behind the others'; it refuses updates, and counts as faulty: set it"
     ]
-    assert complaints(made, rows(*[-700.0] * 6)) == [
+    assert complaints(status_of(made, *[-700.0] * 6)) == [
         "this machine's clock is 700 s ahead of those of the replicas; "
         "replicas refuse what is changed from here: set it"
     ]
 
 
 def test_a_wrong_clock_and_a_silent_replica_are_two_faults(made: Cluster) -> None:
-    asked = rows(0.0, None, 0.0, 0.0, -700.0, 0.0)
-    assert refusing(asked) == [4]
-    assert what_is_missing(made, asked) == "for 1 of the replicas 1, 4"
-    assert complaints(made, asked)[-1] == (
+    asked = status_of(made, 0.0, None, 0.0, 0.0, -700.0, 0.0)
+    assert asked.wrong_clocks == [4]
+    assert what_is_missing(asked) == "for 1 of the replicas 1, 4"
+    assert complaints(asked)[-1] == (
         "1 with a wrong clock and 1 that do not answer are 2 faults, more than this cluster tolerates (t=1): "
         "updates wait"
     )

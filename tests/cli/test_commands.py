@@ -8,13 +8,14 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs import cluster
-from qunfs.admin.learners import progress
+from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
+from qunfs.admin.rebuilding import progress
 from qunfs.cli import main
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.program import program
-from qunfs.cli.status import replica_rows, what_is_missing
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.replica_status import ReplicaStatus
 from tests.support.programs import needs_fuse
 
 BENCHMARKS = ("counter", "nfs", "postmark", "contention", "scale", "sync", "compare", "report")
@@ -158,16 +159,16 @@ def test_umount_of_an_ordinary_directory_says_so(run_main: Callable[..., tuple[i
 
 def test_status_counts_who_answers(made: Cluster) -> None:
     answers: list[dict[str, object] | None] = [{"operations": 3, "durability": "sync"} for _ in range(6)]
-    rows = replica_rows(made, answers)
-    assert what_is_missing(made, rows) is None
+    rows = ClusterStatus(made, answers).rows()
+    assert what_is_missing(ClusterStatus(made, answers)) is None
     assert rows[0]["state"] == "running"
     assert rows[0]["operations"] == 3
     answers[2] = None
-    assert what_is_missing(made, replica_rows(made, answers)) is None
+    assert what_is_missing(ClusterStatus(made, answers)) is None
     answers[4] = None
-    rows = replica_rows(made, answers)
+    rows = ClusterStatus(made, answers).rows()
     assert rows[4]["state"] == "not running"
-    assert what_is_missing(made, rows) == "for 1 of the replicas 2, 4"
+    assert what_is_missing(ClusterStatus(made, answers)) == "for 1 of the replicas 2, 4"
 
 
 def test_status_names_replicas_that_would_make_a_quorum(tmp_path: Path) -> None:
@@ -176,11 +177,11 @@ def test_status_names_replicas_that_would_make_a_quorum(tmp_path: Path) -> None:
     answers: list[dict[str, object] | None] = [{} for _ in range(16)]
     for server in (0, 1, 2, 4):
         answers[server] = None
-    assert what_is_missing(sites, replica_rows(sites, answers)) is None
+    assert what_is_missing(ClusterStatus(sites, answers)) is None
     answers[5] = None
-    assert what_is_missing(sites, replica_rows(sites, answers)) == "for 1 of the replicas 4, 5"
+    assert what_is_missing(ClusterStatus(sites, answers)) == "for 1 of the replicas 4, 5"
     answers[8] = answers[9] = None
-    assert what_is_missing(sites, replica_rows(sites, answers)) == "for 2 of the replicas 4, 5, 8, 9, such as 4, 8"
+    assert what_is_missing(ClusterStatus(sites, answers)) == "for 2 of the replicas 4, 5, 8, 9, such as 4, 8"
 
 
 def test_bench_in_a_plain_directory_writes_json(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
@@ -218,7 +219,7 @@ def test_bench_refuses_an_unwritable_json_file_before_it_runs(
     ],
 )
 def test_how_far_a_rebuilding_server_is(answer: dict[str, object], far: str) -> None:
-    assert progress(3, answer) == f"server 3 is rebuilding: {far}"
+    assert progress(3, ReplicaStatus({"stage": "learning", **answer})) == f"server 3 is rebuilding: {far}"
 
 
 def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
@@ -236,11 +237,11 @@ def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
     assert "server 3 is not this machine's" in errors
 
 
-def test_data_is_set_aside_without_a_client_s_keys_only_by_force(
+def test_data_is_not_set_aside_where_a_server_s_keys_show_that_the_others_are_down(
     tmp_path: Path, run_main: Callable[..., tuple[int, str, str]]
 ) -> None:
     made = cluster.create(tmp_path / "c", clients=1)
     shutil.rmtree(made.directory / "clients")
     code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing")
     assert code == 1
-    assert "use --force here" in errors
+    assert "server 3 cannot start empty now: servers 0, 1, 2, 4, 5 are down" in errors

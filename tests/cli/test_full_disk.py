@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.disks import full_disks
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
@@ -71,12 +72,14 @@ def fill(path: Path) -> None:
 
 
 def test_status_says_what_full_disks_mean(made: Cluster) -> None:
-    rows = [{"server": server, "state": "running", "room": "enough"} for server in range(6)]
-    assert full_disks(made, rows) == []
+    rows = [{"room": "enough"} for _ in range(6)]
+    assert full_disks(ClusterStatus(made, rows)) == []
     rows[2]["room"] = "short"
-    assert full_disks(made, rows) == ["no free space on the disk of replica 2: the others go on without it"]
+    assert full_disks(ClusterStatus(made, rows)) == [
+        "no free space on the disk of replica 2: the others go on without it"
+    ]
     rows[4]["room"] = "low"
-    assert full_disks(made, rows) == [
+    assert full_disks(ClusterStatus(made, rows)) == [
         "no free space on the disk of replicas 2, 4: nothing can be created until there is free space; "
         "removing still works"
     ]

@@ -6,6 +6,7 @@ from typing import Any, cast
 
 import pytest
 
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.older import cut_off, newest, older
 from qunfs.cluster import Cluster
 from qunfs.daemons import mount_versions
@@ -26,7 +27,7 @@ class Core:
     def unreached(self) -> list[int]:
         return [5]
 
-    async def server_status(self, server: int) -> dict[str, Any]:
+    async def server_status(self, server: int, _timeout_s: float) -> dict[str, Any]:
         assert server != 5
         self.asked += 1
         return {"file_version": self.versions[server]}
@@ -95,6 +96,7 @@ def test_nonsense_of_replicas_makes_nobody_older(made: Cluster) -> None:
         {"file_version": 10**30, "clients": [2]},
         None,
     ]
-    assert newest(made, answers) == 1
-    assert list(cut_off(made, answers)) == [("client-1", 0b10100), ("client-2", 0b01101)]
-    assert [one.who for one in older(made, answers, ())] == ["client client-1", "client client-2"]
+    status = ClusterStatus(made, answers)
+    assert newest(status) == 1
+    assert list(cut_off(status)) == [("client-1", 0b10100), ("client-2", 0b01101)]
+    assert [one.who for one in older(status, ())] == ["client client-1", "client client-2"]

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.litter import littering, littering_lines
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
@@ -157,7 +158,7 @@ def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypat
 
     def named():
         answers = [stage.replicas[server].status() for server in range(4)]
-        return littering(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)]}], stage.wall_ns)
+        return littering(ClusterStatus(cluster, [*answers, None, {"litter": [1, (3, "x", 2), (3,)]}]), stage.wall_ns)
 
     _taken(stage, WAYS["void"], range(1, 600))
     _taken(stage, WAYS["void"], range(1, 500), servers=(1,))

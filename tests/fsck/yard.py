@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import trio
 
-from qunfs.cli import rebuild
+from qunfs.admin.rebuilding import LOOK_S, await_ready
 from qunfs.dump.taking import Dump
 from qunfs.dump.writing import Written
 from qunfs.fsck.check import Check
@@ -112,7 +112,7 @@ class Yard(Harness):
         return reply
 
     async def server_status(self, server: int) -> dict:
-        self._wait(rebuild.LOOK_S)
+        self._wait(LOOK_S)
         return (await self.ask(server, StatusQuery(), 1.0)).values
 
     def findings(self) -> list:
@@ -146,7 +146,7 @@ class Yard(Harness):
     async def rebuild(self, server: int) -> dict[int, int]:
         """A server loses its disk and learns all anew; the litter."""
         self.start(server)
-        return (await rebuild._follow(self, self.quorums, server, _quiet))[1]
+        return (await await_ready(self, self.quorums, server, _quiet))[1]
 
     # ---- the guest
 

@@ -149,3 +149,26 @@ def test_fields_whose_order_differs_between_releases_are_refused_by_position() -
         assert made(*range(alike)).object == 0
         with pytest.raises(TypeError, match="positional"):
             made(*range(alike + 1))
+
+
+def test_the_status_of_replicas_is_still_taken_as_dicts(tmp_path) -> None:
+    from qunfs import cluster
+    from qunfs.cli import clocks, disks, learners, older, replica_rows, status, suspects
+
+    made = cluster.create(tmp_path / "c")
+    answers = [{"file_version": 2, "clock_ahead_s": 0.0, "suspects": [(5, "wrong-data", 1, 1, 2)]} for _ in range(6)]
+    answers[0] |= {"stage": "learning", "room": "low"}
+    answers[1]["clock_ahead_s"], answers[2] = 900.0, None
+    rows = status.replica_rows(made, answers)
+    assert (learners.is_learning(rows[0]), learners.is_whole(rows[1]), learners.is_whole(None)) == (True, True, False)
+    assert (learners.learning(answers), learners.servers([3, 4])) == ([0], "servers 3, 4")
+    assert (learners.figure(rows[0], "file_version"), older.version_of(rows[0])) == (2, 2)
+    assert learners.progress(0, rows[0]) == "server 0 is rebuilding: it has just begun"
+    assert (learners.faults_left(made, 0b111111), replica_rows.faults_left(made, rows)) == (1, 0)
+    assert status.what_is_missing(made, rows=rows) == "for 2 of the replicas 0, 1, 2"
+    assert replica_rows.headline(made, rows).startswith("5 of 6 replicas answer")
+    assert (clocks.refusing(rows), len(clocks.complaints(made, rows))) == ([1], 2)
+    assert (disks.is_full(rows[0]), len(disks.full_disks(made, rows))) == (True, 1)
+    assert (older.newest(made, answers), list(older.cut_off(made, answers))) == (2, [])
+    assert [one.who for one in older.older(made, answers, ())] == ["this machine"]
+    assert [one["told_by"] for one in suspects.suspects(made, [], rows)] == ["replicas 0, 1, 3, 4, 5"]

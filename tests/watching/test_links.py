@@ -39,7 +39,7 @@ def answers(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Answers:
         return [said.get(server, {"unreached": []}) for server in range(six.n)]
 
     async def try_replicas(_: object) -> Any:
-        return health.replica_rows(six, ask()), set()
+        return health.ClusterStatus(six, ask()), set()
 
     monkeypatch.setattr(asking, "ask", ask)
     monkeypatch.setattr(health._Check, "_try_replicas", try_replicas)

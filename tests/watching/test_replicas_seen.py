@@ -11,8 +11,9 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import learners
+from qunfs.admin import empty_start, rebuilding
 from qunfs.admin.asking import ask, with_client
+from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import inspect_asking, screen
 from qunfs.cli.inspect_view import describe, lines
@@ -179,6 +180,7 @@ def test_sentences_break_between_clauses_and_never_in_a_command(capsys: pytest.C
 @pytest.mark.parametrize("nonsense", [7, float("nan"), float("inf"), None])
 def test_a_liars_figures_stop_no_command(six: Cluster, monkeypatch: pytest.MonkeyPatch, nonsense: object) -> None:
     answer = {"lives": [nonsense] * 6, "learnt_part": 1, "objects_unsettled": nonsense}
-    monkeypatch.setattr(learners, "_settled_answers", lambda _: [answer])
-    assert learners.that_lost_data(six, [3]) == []
-    assert learners.progress(0, answer).startswith("server 0 is rebuilding")
+    status = ClusterStatus(six, [{"stage": "learning", **answer}])
+    monkeypatch.setattr(empty_start, "status_of_others", lambda *_: status)
+    assert empty_start.require_may_start_empty(six, [3]) == []
+    assert rebuilding.progress(0, status.replicas[0]).startswith("server 0 is rebuilding")

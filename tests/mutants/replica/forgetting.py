@@ -132,4 +132,9 @@ def failing_creations_stay_in_groups() -> None:
 )
 def one_replica_names_a_litterer() -> None:
     """A liar has a correct client removed."""
-    wrap(naming.littering, lambda real, loaded, answers, now: real(loaded, [*answers[:-1], answers[0]], now))
+
+    def littering(real, status, now):
+        status.replicas[max(status.replicas)] = status.replicas[0]
+        return real(status, now)
+
+    wrap(naming.littering, littering)

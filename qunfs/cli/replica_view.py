@@ -3,27 +3,40 @@
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.admin.causes import CLOCK, REMEDIES
-from qunfs.admin.cluster_status import FIGURES, ROOM, Row, what_is_missing
+from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
 from qunfs.admin.suspects import Suspect
 from qunfs.base.words import counted, named, size
 from qunfs.cli.screen import wrapped
-from qunfs.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from rich.table import Table
 
-    from qunfs.cluster import Cluster
+
+FIGURES: Final = {
+    "updates": ("method", "answered"),
+    "queries": ("queries",),
+    "repairs": ("barrier", "copy", "adopted"),
+    "object syncs": ("syncs",),
+}
+"""What a replica's counters add up to, since it started."""
+
+ROOM: Final = {
+    "live objects": "live_objects",
+    "removed": "dead_objects",
+    "tombstones": "tombstones",
+    "in use": "bytes_used",
+    "on disk": "bytes_on_disk",
+}
+"""What a replica holds: the heading, and the key in its status."""
 
 
-def headline(loaded: "Cluster", rows: Sequence[Row]) -> str:
+def headline(status: ClusterStatus) -> str:
     """How many answer, and whether that is enough."""
-    answering, waiting = sum(row["state"] == "running" for row in rows), what_is_missing(loaded, rows)
-    answer = f"{answering} of {counted(loaded.n, 'replica')} answer{'s' if loaded.n == 1 else ''}"
+    n, waiting = status.cluster.n, what_is_missing(status)
+    answer = f"{len(status.replicas)} of {counted(n, 'replica')} answer{'s' if n == 1 else ''}"
     return f"{answer}; operations " + (f"wait: {waiting}" if waiting else "run")
 
 
