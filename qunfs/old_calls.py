@@ -214,6 +214,11 @@ def figure(new: Function, /, answer: Any, key: str) -> Any:
     return new(answer).count(key)
 
 
+def has_lost(new: Function, /, server: int, status: Any) -> Any:
+    """Now ``has_lost_data``."""
+    return new(status).has_lost_data(server)
+
+
 def servers(new: Function, /, some: Any) -> Any:
     """There was no other noun."""
     return new("server", some)

@@ -65,12 +65,10 @@ class ClusterStatus:
         rows = []
         for server, address in enumerate(self.cluster.servers):
             one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
-            row = {
-                **(one.values if one else {}),
-                "server": server,
-                "address": f"{address.host}:{address.port}",
-                "pid": pid,
-            }
+            row = dict(one.values) if one else {}
+            if one and one.clock_ahead_s is not None:
+                row["clock_ahead_s"] = one.clock_ahead_s
+            row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
             if one is None and server in self._why:
                 row["reason"] = self._why[server]
             row["cause"] = self.cause(server)

@@ -127,13 +127,13 @@ class _Check:
                 yield f"replica {server}: {cause}"
             if one := status.replicas.get(server):
                 faults = {
-                    "is rebuilding": one.is_rebuilding,
+                    "is learning its data from the others": one.is_rebuilding,
                     STARTING: one.is_starting,
                     "serves, but too few others have noted how recent its data is": one.is_unnoted,
                     "disk full": one.is_full,
                     "has damaged data": one.count("damaged_objects"),
-                    "uses an older cluster.toml": (one.file_version or latest) < latest,
-                    "uses a fork of this machine's cluster.toml": server in forks,
+                    "goes by an older cluster.toml": (one.file_version or latest) < latest,
+                    "goes by a fork of this machine's cluster.toml": server in forks,
                 }
                 yield from (f"replica {server}: {text}" for text, is_so in faults.items() if is_so)
         yield from links.complaints(status)

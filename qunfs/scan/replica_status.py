@@ -39,11 +39,13 @@ class ReplicaStatus:
         """Whether it serves although no quorum has noted how recent its data is."""
         self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
         self.is_full = self.room is not Room.ENOUGH
-        version, digest, ahead = map(self.values.get, ("file_version", "file_hash", "clock_ahead_s"))
+        version, digest = self.values.get("file_version"), self.values.get("file_hash")
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None
         """With the version, which cluster.toml it uses."""
+        ahead = self.values.pop("clock_ahead_s", None)
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
+        """As the asking client has measured it."""
         self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in told else None
         self.rewrite_failure = str(told["rewrite_failure"])[:_TEXT_MAX] if "rewrite_failure" in told else None
         self.clients = {one for one in _list(told.get("clients")) if type(one) is int}

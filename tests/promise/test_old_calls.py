@@ -154,6 +154,7 @@ def test_fields_whose_order_differs_between_releases_are_refused_by_position() -
 def test_the_status_of_replicas_is_still_taken_as_dicts(tmp_path) -> None:
     from qunfs import cluster
     from qunfs.cli import clocks, disks, learners, older, replica_rows, status, suspects
+    from qunfs.fsck.lagging import has_lost
 
     made = cluster.create(tmp_path / "c")
     answers = [{"file_version": 2, "clock_ahead_s": 0.0, "suspects": [(5, "wrong-data", 1, 1, 2)]} for _ in range(6)]
@@ -167,6 +168,7 @@ def test_the_status_of_replicas_is_still_taken_as_dicts(tmp_path) -> None:
     assert (learners.faults_left(made, 0b111111), replica_rows.faults_left(made, rows)) == (1, 0)
     assert status.what_is_missing(made, rows=rows) == "for 2 of the replicas 0, 1, 2"
     assert replica_rows.headline(made, rows).startswith("5 of 6 replicas answer")
+    assert (has_lost(0, {"lives": [(7, 1)]}), has_lost(0, {"lives": [(0, 1)]})) == (True, False)
     assert (clocks.refusing(rows), len(clocks.complaints(made, rows))) == ([1], 2)
     assert (disks.is_full(rows[0]), len(disks.full_disks(made, rows))) == (True, 1)
     assert (older.newest(made, answers), list(older.cut_off(made, answers))) == (2, [])
