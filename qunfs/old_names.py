@@ -396,7 +396,9 @@ class _Finder:
         if name not in MOVED:
             return None
         loader: Any = self
-        return ModuleSpec(name, loader, is_package=any(each.startswith(f"{name}.") for each in MOVED))
+        real: Any = find_spec(MOVED[name])  # its origin is the sys.argv[0] of ``python -m``
+        is_package = any(each.startswith(f"{name}.") for each in MOVED)
+        return ModuleSpec(name, loader, origin=real.origin, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         return _OldModule(spec.name)

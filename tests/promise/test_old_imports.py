@@ -58,7 +58,7 @@ def test_a_module_that_never_was_is_missing_under_the_name_asked_for() -> None:
         import_module("server.nothing")
 
 
-@pytest.mark.parametrize("name", ["bench.malevolent", "bench.baselines.pbft"])
+@pytest.mark.parametrize("name", ["bench.malevolent", "bench.baselines.pbft", "qunfs.bench.dumping"])
 def test_programs_run_by_their_old_names(name: str) -> None:
     assert "usage:" in subprocess.check_output([sys.executable, "-m", name, "--help"], text=True).lower()
 
