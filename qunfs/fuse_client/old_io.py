@@ -29,7 +29,7 @@ class FileIO:
     ) -> None:
         files.kernel = KernelCaches(void, self._replication.nursery if self._replication else None)
         self._layer: Any = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
-        inner = self._layer._contents
+        inner: Any = self._layer._contents
         self._local: LocalContents = getattr(inner, "_local", inner)
         self.write, self.tell_loss = inner.write, inner.tell_loss
         self.fetch_and_read, self.flush, self.resize = self._layer.read, self._layer.report, self._layer.truncate
