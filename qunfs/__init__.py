@@ -1,16 +1,18 @@
 """qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol.
 
-    for people and programs  cli, api
-    tools                    admin, fsck, dump, upkeep, scan, metrics, deploy; bench, adversary
-    processes                daemons
-    front ends and servers   fuse_client, nfsd; server, block_server
-    file layer               vfs, blocks, nfs
-    machine and network      host, driver, cluster, net, base
-    objects                  objects, own_types
-    protocols, without I/O   protocol, delegation, registers
+    entry points           api, cli
+    measuring              bench, adversary
+    running a cluster      daemons, deploy, admin, metrics
+    tools                  upkeep, dump, fsck, scan
+    front ends, servers    fuse_client, nfsd; server, block_server
+    file layer             vfs
+    support                host, blocks, driver, own_types, cluster, net, base
+    procedures             nfs, delegation
+    objects                objects, registers
+    Query/Update           protocol
 
-Imports point one way, by the layers in pyproject.toml; docs/internals/architecture.md explains them.  ``native`` loads
-compiled code in place of the sources.
+Imports point down this table, which docs/internals/architecture.md explains.  Beside the layers, ``native`` loads
+compiled code in place of the sources, and ``compat`` keeps the names of earlier releases importable.
 
 docs/reference/api.md shows what this package offers to programs.  Each name is loaded when it is first used.
 """
@@ -18,8 +20,9 @@ docs/reference/api.md shows what this package offers to programs.  Each name is 
 from importlib import import_module as _import_module
 from typing import TYPE_CHECKING
 
-from qunfs import native, old_names
+from qunfs import native
 from qunfs.base import release
+from qunfs.compat import old_names
 
 __version__ = release.version()
 

@@ -21,7 +21,7 @@ class _LastResort:
         return None
 
     def exec_module(self, module):
-        from qunfs.old_names import forward
+        from qunfs.compat.old_names import forward
 
         forward(module.__name__)
 

@@ -5,8 +5,8 @@ from graphlib import TopologicalSorter
 
 import grimp
 
+from qunfs.compat.old_names import MOVED
 from qunfs.native import ROOT
-from qunfs.old_names import MOVED
 
 PACKAGES = ("qunfs",)
 

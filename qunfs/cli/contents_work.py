@@ -12,9 +12,9 @@ from qunfs.admin.superuser import run_as
 from qunfs.cli.output import Status, say
 from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, not_done, rarely
 from qunfs.cluster import Cluster
+from qunfs.compat.old_names import attributes_of
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
-from qunfs.old_names import attributes_of
 from qunfs.upkeep import scrubbing
 from qunfs.upkeep.collecting import Collected, collect
 from qunfs.upkeep.survey import Survey

@@ -16,7 +16,7 @@ from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import Status, console
 from qunfs.cli.progress import not_done, rarely
 from qunfs.cli.streams import flush_output
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from qunfs.base.words import named
 from qunfs.cli.output import Status, say
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

@@ -3,7 +3,7 @@
 import sys
 from typing import TYPE_CHECKING, Final
 
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

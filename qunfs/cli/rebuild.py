@@ -9,7 +9,7 @@ from qunfs.admin.litter import litter_lines
 from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
 from qunfs.cli.output import Status, say
 from qunfs.cli.progress import finished, rarely
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
 
 __getattr__ = attributes_of(__name__)

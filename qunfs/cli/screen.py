@@ -7,7 +7,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.options import ClientName, ClusterDirectory, finite
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

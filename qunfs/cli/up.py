@@ -10,7 +10,7 @@ import typer
 from qunfs.base.words import counted
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
 from qunfs.cli.output import Status, say
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

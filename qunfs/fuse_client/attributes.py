@@ -7,8 +7,8 @@ from typing import Final
 
 import pyfuse3
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.types import fattr3, ftype3
-from qunfs.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
 

@@ -8,9 +8,9 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import pyfuse3
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
-from qunfs.old_names import attributes_of
 from qunfs.protocol.model.errors import (
     JournalUnwritable,
     NoRoom,

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import mode_once_written
 from qunfs.vfs.open_file import OpenFile

@@ -6,6 +6,6 @@ values.  The driver persists first and sends afterwards.
 ``model`` is what both sides share.  ``client`` and ``store`` import only that, and ``replica`` imports ``store`` too.
 """
 
-from qunfs.old_names import attributes_of
+from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)

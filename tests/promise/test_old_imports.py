@@ -105,7 +105,7 @@ def test_a_program_of_the_first_release_runs() -> None:
 MOVING = """
 import runpy
 from qunfs import metrics
-from qunfs.old_names import MOVED
+from qunfs.compat.old_names import MOVED
 
 MOVED |= {"qunfs.then": "qunfs.metrics", "qunfs.then.where": "qunfs.metrics.address"}
 MOVED |= {"qunfs.run": "qunfs.bench.workloads.attack.flood"}

@@ -1,4 +1,4 @@
-"""The releases' ways into the file layer, for ``qunfs.old_names``.  Nothing in this project uses them."""
+"""The releases' ways into the file layer, for ``qunfs.compat.old_names``.  Nothing in this project uses them."""
 
 import os
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """Calls as the first release took them, for functions and classes that are asked for by that release's names.
 
 Each adapter gets today's function and the arguments, and lets a call in today's form through.  Nothing in this project
-uses them, so they cost nothing: ``qunfs.old_names`` imports this module when a program asks for such a name.
+uses them, so they cost nothing: ``qunfs.compat.old_names`` imports this module when a program asks for such a name.
 """
 
 from collections.abc import Callable

@@ -159,6 +159,7 @@ MOVED: Final = {
     "qunfs.net.driver": "qunfs.driver.client",
     "qunfs.net.run_queue": "qunfs.driver.run_queue",
     "qunfs.objects.shapes": "qunfs.objects.argument_types",
+    "qunfs.old_names": "qunfs.compat.old_names",
     "qunfs.paths": "qunfs.base.paths",
     "qunfs.processes": "qunfs.host.processes",
     "qunfs.protocol.acceptance": "qunfs.protocol.replica.acceptance",
@@ -221,11 +222,11 @@ RENAMED: Final = {
     "qunfs.fuse_client.attributes.relatime_due": "qunfs.vfs.attribute_cache.relatime_due",
     "qunfs.fuse_client.errors.GONE": "qunfs.vfs.errors.GONE",
     "qunfs.fuse_client.errors.check": "qunfs.vfs.errors.check",
-    "qunfs.fuse_client.file_io.FileIO": "qunfs.fuse_client.old_io.FileIO",
+    "qunfs.fuse_client.file_io.FileIO": "qunfs.compat.old_io.FileIO",
     "qunfs.fuse_client.files.Handle": "qunfs.vfs.open_file.Handle",
-    "qunfs.fuse_client.mapped.leaves_time": "qunfs.fuse_client.old_io.leaves_time",
-    "qunfs.fuse_client.replicated_io.ReplicatedIO": "qunfs.fuse_client.old_io.ReplicatedIO",
-    "qunfs.fuse_client.roots.Roots": "qunfs.fuse_client.old_io.Roots",
+    "qunfs.fuse_client.mapped.leaves_time": "qunfs.compat.old_io.leaves_time",
+    "qunfs.fuse_client.replicated_io.ReplicatedIO": "qunfs.compat.old_io.ReplicatedIO",
+    "qunfs.fuse_client.roots.Roots": "qunfs.compat.old_io.Roots",
     "qunfs.fuse_client.namespace.JUST_NOW_S": "qunfs.fuse_client.name_lookup.JUST_NOW_S",
     "qunfs.fuse_client.namespace.NamespaceOperations": "qunfs.fuse_client.operations.QunfsOperations",
     "qunfs.fuse_client.namespace.log": "qunfs.fuse_client.name_lookup.log",
@@ -292,7 +293,7 @@ RENAMED: Final = {
     "qunfs.net.driver.REDIAL_MAX_S": "qunfs.driver.base.REDIAL_MAX_S",
     "qunfs.net.driver.WAIT_REPORT_S": "qunfs.driver.base.WAIT_REPORT_S",
     "qunfs.net.driver.log": "qunfs.driver.base.log",
-    "qunfs.protocol.answering.Snapshot": "qunfs.old_calls.Snapshot",
+    "qunfs.protocol.answering.Snapshot": "qunfs.compat.old_calls.Snapshot",
     "qunfs.protocol.quorum_rpc.Alike": "qunfs.protocol.client.quorum_rpc.MatchingReplies",
     "qunfs.protocol.steps.Means": "qunfs.protocol.client.context.ClientContext",
 }
@@ -336,7 +337,7 @@ ADAPTED: Final = {
     "qunfs.protocol.update_round.send": "taking_means",
     "qunfs.protocol.updating.update": "taking_means",
 }
-"""What took other parameters, and its adapter in ``qunfs.old_calls``."""
+"""What took other parameters, and its adapter in ``qunfs.compat.old_calls``."""
 
 
 def attributes_of(module: str) -> Callable[[str], Any]:
@@ -367,7 +368,7 @@ def _is_submodule(module: str, name: str) -> bool:
 def _as_called_then(old: str, found: Any) -> Any:
     if old not in ADAPTED:
         return found
-    calls = import_module("qunfs.old_calls")
+    calls = import_module("qunfs.compat.old_calls")
     return calls.adapted(found, getattr(calls, ADAPTED[old]))
 
 

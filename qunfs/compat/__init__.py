@@ -1,0 +1,1 @@
+"""What keeps programs working that were written for a release: its names and its calls.  Start at ``old_names``."""
