@@ -1,6 +1,5 @@
 """Asking all replicas at once how they are, as a client."""
 
-import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
@@ -8,10 +7,9 @@ import trio
 
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.base.exception_groups import main_error
-from qunfs.cluster import Client, Cluster
+from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.operation import Credentials
 
 ANSWER_SECONDS_MAX: Final = 3.0
 
@@ -76,13 +74,3 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
         return trio.run(run)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
-
-
-def credentials_of(client: Client) -> Credentials:
-    """Root if a client may act for root, or else this user, or else somebody for whom it may."""
-
-    def allowed(own: int, lowest: int, highest: int) -> int:
-        lowest = max(lowest, int(client.squash != "none"))
-        return next((number for number in (0, own) if lowest <= number <= highest), lowest)
-
-    return Credentials(allowed(os.getuid(), *client.uids), allowed(os.getgid(), *client.gids))

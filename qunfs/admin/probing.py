@@ -7,8 +7,8 @@ from typing import Final
 import msgpack
 import trio
 
-from qunfs.admin.asking import credentials_of
 from qunfs.admin.causes import cause_of
+from qunfs.admin.credentials import credentials_of
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.cluster import Client, Cluster

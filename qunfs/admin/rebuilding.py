@@ -8,8 +8,10 @@ import trio
 
 from qunfs.admin import units
 from qunfs.admin.empty_start import require_may_discard
+from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
+from qunfs.host import processes
 from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -53,6 +55,14 @@ async def await_ready(
                 await litter.examine(status.unsettled, others)
                 await refresh(core, status.unsettled, lambda _done, _of: None)
         await trio.sleep(LOOK_S)
+
+
+def require_may_fill(loaded: Cluster, server: int, client: str) -> None:
+    """Raises LocalError unless a client can give a server its blocks again."""
+    if loaded.client(client).quota_bytes is not None:
+        raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
+    if processes.replica_pid(loaded, server) is not None:
+        require_running(loaded, [server])
 
 
 def progress(server: int, status: ReplicaStatus) -> str:

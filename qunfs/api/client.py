@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from qunfs.admin.asking import credentials_of
+from qunfs.admin.credentials import credentials_of
 from qunfs.api.clusters import as_cluster
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient, open_client

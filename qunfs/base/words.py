@@ -47,3 +47,8 @@ def size(count: int) -> str:
     """``512 bytes``, ``1.5 MB``."""
     power = min((len(str(count)) - 1) // 3, 8)
     return f"{count / 1000**power:,.1f} {' kMGTPEZY'[power]}B" if power else counted(count, "byte")
+
+
+def plain(text: str) -> str:
+    """Somebody else's text, with what a terminal would act on spelled out."""
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from qunfs.cli.members import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
+from qunfs.cli.options import AsJson
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
@@ -57,7 +58,7 @@ def list_clients(
     directory: Annotated[
         Path, typer.Argument(metavar="DIR", help="Directory of the cluster; may be left out in it.", show_default=False)
     ] = Path(),
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of a table.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """List the clients and what they may do.
 

@@ -2,22 +2,18 @@
 
 import json
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.words import counted, named, size
-from qunfs.cli.options import ClientName, ClusterDirectory, finite
-from qunfs.cli.output import Status
-from qunfs.cli.progress import not_done, rarely
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
+from qunfs.cli.progress import finished, working
 from qunfs.cli.screen import columns, tell
 
 if TYPE_CHECKING:
-    from qunfs.admin.cluster_status import Row
     from qunfs.cluster import Cluster
-    from qunfs.driver.client import QuClient
 
 EXIT_LEFT: Final = 4
 
@@ -25,7 +21,7 @@ EXIT_LEFT: Final = 4
 def compact(
     directory: ClusterDirectory,
     client: ClientName = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")] = False,
+    as_json: AsJson = False,
     wait: Annotated[
         float,
         typer.Option(
@@ -47,66 +43,20 @@ def compact(
     (a replica finishes the step that it has begun).
     """
     from qunfs import cluster
+    from qunfs.admin.compacting import compact_all
+    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.superuser import run_as
 
-    loaded, progress = cluster.load(directory), Status()
-    name, show = superuser_of(loaded, client, changes=True).name, rarely(progress)
-    try:
-        outcome = run_as(loaded, name, wait, show, lambda core, _: _work(core, wait, show))
-        if outcome is None:
-            raise KeyboardInterrupt
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        progress.clear()
-        raise typer.Exit(not_done(error, 1)) from error
-    progress.clear()
+    loaded = cluster.load(directory)
+    name = superuser_of(loaded, client, changes=True).name
+    with working(1) as show:
+        outcome = finished(run_as(loaded, name, wait, show, lambda core, _: compact_all(core, wait, show)))
     if as_json:
         print(json.dumps(outcome, indent=2))
     else:
         _tell(loaded, outcome)
     if any(row["left"] for row in outcome["replicas"]):
         raise typer.Exit(EXIT_LEFT)
-
-
-async def _work(core: "QuClient", wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
-    """The outcome, as --json has it."""
-    from qunfs.admin.chores import Chores
-    from qunfs.admin.cluster_status import ClusterStatus
-    from qunfs.fsck.ending import end_removed
-    from qunfs.fsck.tidying import tidy
-    from qunfs.scan.census import list_namespace
-
-    loaded, chores = core.cluster, Chores(core, wait_s, show)
-    await chores.look()
-    before = ClusterStatus(loaded, chores.told).rows()
-    listing = await list_namespace(core, loaded.quorums, show)
-    ended = await end_removed(core, listing, show)
-    await tidy(core, listing, show)
-    await chores.bury()
-    await chores.rest()
-    await chores.rewrite()
-    await chores.look()
-    rows = [_row(*both, chores.left) for both in zip(before, ClusterStatus(loaded, chores.told).rows(), strict=True)]
-    return {
-        "replicas": rows,
-        "bytes_freed": sum(row["bytes_freed"] for row in rows),
-        "objects_waiting": max(row.get("dead_objects", 0) for row in rows),
-        "objects_of_earlier_releases": ended,
-        "bury_after_s": loaded.times.bury_after_s,
-    }
-
-
-def _row(before: "Row", after: "Row", left: dict[int, str]) -> "Row":
-    from qunfs.cli.replica_view import ROOM
-
-    def fewer(key: str, first: "Row", second: "Row") -> int:
-        return max(0, int(first[key] - second[key])) if key in first and key in second else 0
-
-    return {
-        "server": after["server"],
-        **{key: int(after[key]) for key in ROOM.values() if key in after},
-        "objects_buried": fewer("tombstones", after, before),
-        "bytes_freed": fewer("bytes_on_disk", before, after),
-        "left": left.get(after["server"]),
-    }
 
 
 def _tell(loaded: "Cluster", outcome: dict[str, Any]) -> None:

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.admin.litter import litter_objects
-from qunfs.admin.superuser import superuser_of
 from qunfs.cli.enable_contents import enable
-from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
 from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
@@ -24,9 +23,7 @@ _UNITS_S: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
-AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Only tell; change nothing.")]
-Wait = Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")]
 
 
 @app.callback()
@@ -188,6 +185,7 @@ def push(
 
 def _replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
     from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
 
     loaded = cluster.load(directory)
     if not loaded.replicates_contents:

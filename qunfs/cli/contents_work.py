@@ -1,16 +1,13 @@
 """Runs the work of the commands on replicated contents, with a progress bar."""
 
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
-
-import typer
 
 from qunfs.admin.contents import note_success, post_scrub, surveying
 from qunfs.admin.superuser import run_as
-from qunfs.cli.output import Status, say
-from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, not_done, rarely
+from qunfs.cli.output import say
+from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, finished, working
 from qunfs.cluster import Cluster
 from qunfs.compat.old_names import attributes_of
 from qunfs.driver.client import QuClient
@@ -34,27 +31,13 @@ def run(
     source: Cluster | None = None,
 ) -> T:
     """What comes of some work.  If nothing does, this says why and ends the command."""
-    with _progress() as show:
+    with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:  # a log keeps each line
 
         async def surveyed(core: QuClient, service: MetadataService) -> T:
             async with surveying(core, client, show, source) as survey:
                 return await work(survey, service)
 
-        result = run_as(loaded, client, wait, show, surveyed)
-        if result is None:
-            raise KeyboardInterrupt
-        return result
-
-
-@contextmanager
-def _progress() -> Iterator[Callable[[str], None]]:
-    line = Status()
-    try:
-        yield rarely(line, _BAR_AFTER_S if line.interactive else PROGRESS_LINES_EVERY_S)  # a log keeps each line
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        line.clear()
-        raise typer.Exit(not_done(error, 1)) from error
-    line.clear()
+        return finished(run_as(loaded, client, wait, show, surveyed))
 
 
 def run_scrub(

@@ -10,12 +10,11 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 import typer
 
 from qunfs.admin.litter import litter_lines
-from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.words import counted
-from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, say
-from qunfs.cli.progress import not_done, rarely
+from qunfs.cli.options import ClientName, ClusterDirectory, Wait
+from qunfs.cli.output import say
+from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
@@ -38,7 +37,7 @@ def dump(
         ),
     ] = 30.0,
     client: ClientName = None,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    wait: Wait = 30.0,
 ) -> None:
     """Write the whole namespace to a file, from which qunfs load makes it again.
 
@@ -54,12 +53,12 @@ def dump(
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.superuser import run_as
 
-    progress = Status()
-    try:
+    with working(EXIT_FAILED) as on_progress:
         loaded = cluster.load(directory)
         name = superuser_of(loaded, client, changes=False).name
-        on_progress = rarely(progress)
         with _output(file) as out:
 
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
@@ -70,13 +69,7 @@ def dump(
                     say("warning: a dump leaves out the objects of your own types")
                 return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
 
-            written = run_as(loaded, name, wait, on_progress, work)
-            if written is None:
-                raise KeyboardInterrupt
-        progress.clear()
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        progress.clear()
-        raise typer.Exit(not_done(error, EXIT_FAILED)) from error
+            written = finished(run_as(loaded, name, wait, on_progress, work))
     for line in litter_lines(loaded, written.litter):
         say(line)
     _tell(written)

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from qunfs.admin.litter import litter_lines, litter_objects
-from qunfs.admin.superuser import run_as, superuser_of
-from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, console
-from qunfs.cli.progress import not_done, rarely
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, ContentsFolder, Wait
+from qunfs.cli.output import console
+from qunfs.cli.progress import finished, working
 from qunfs.cli.streams import flush_output
 from qunfs.compat.old_names import attributes_of
 
@@ -35,12 +34,9 @@ def fsck(
     directory: ClusterDirectory,
     repair: Annotated[bool, typer.Option("--repair", help="Repair what is safe to repair.")] = False,
     client: ClientName = None,
-    contents: Annotated[
-        Path | None,
-        typer.Option(metavar="PATH", help="Local directory for file contents; DIR/clients/NAME/contents by default."),
-    ] = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")] = False,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    contents: ContentsFolder = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
 ) -> None:
     """Check the namespace, the replicas and the local contents.
 
@@ -62,27 +58,21 @@ def fsck(
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
     from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
     from qunfs.base.paths import absolute
 
-    progress = Status()
-    try:
+    with working(EXIT_NOT_DONE) as show:
         loaded = cluster.load(directory)
         principal = superuser_of(loaded, client, repair)
         folder = loaded.contents_directory(principal.name) if contents is None else absolute(contents)
-        report = _run(loaded, principal.name, folder, repair, wait, rarely(progress))
-        progress.clear()
-        if report is None:
-            raise KeyboardInterrupt
+        report = finished(_run(loaded, principal.name, folder, repair, wait, show))
+    with working(EXIT_NOT_DONE):  # the exit code of an error that nobody catches would say that all is repaired
         report.notes += litter_lines(loaded, report.litter)
         if as_json:
             print(json.dumps(as_object(report) | {"litter": litter_objects(loaded, report.litter)}, indent=2))
         else:
             _tell(report)
         flush_output()
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        # all of them: the code of what nobody has caught would say that everything is repaired
-        progress.clear()
-        raise typer.Exit(not_done(error, EXIT_NOT_DONE)) from error
     if report.faults:
         raise typer.Exit(EXIT_LEFT if report.left else EXIT_REPAIRED)
 
@@ -91,6 +81,7 @@ def _run(
     loaded: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
 ) -> "Report | None":
     """The report; None when somebody has interrupted it.  Raises QunfsError, in groups too."""
+    from qunfs.admin.superuser import run_as
     from qunfs.fsck.check import Check
     from qunfs.vfs.belonging import open_folder
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
+from qunfs.admin.inspect_asking import Sight
 from qunfs.base.words import named
-from qunfs.cli.inspect_asking import Sight
 from qunfs.cli.screen import width, wrapped
 from qunfs.objects.ids import is_directory, is_valid
 from qunfs.protocol.client.query_rule import newest_established

@@ -6,11 +6,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.admin.superuser import run_as, superuser_of
 from qunfs.base.words import counted
-from qunfs.cli.options import ClientName, ClusterDirectory
-from qunfs.cli.output import Status, say
-from qunfs.cli.progress import not_done, rarely
+from qunfs.cli.options import ClientName, ClusterDirectory, Wait
+from qunfs.cli.output import say
+from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
     from qunfs.driver.client import QuClient
@@ -23,7 +22,7 @@ def load(
     file: Annotated[str, typer.Argument(metavar="FILE", help="What qunfs dump wrote; - is standard input.")],
     directory: ClusterDirectory,
     client: ClientName = None,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    wait: Wait = 30.0,
 ) -> None:
     """Make a namespace again from a dump, in a new cluster that is up.
 
@@ -40,13 +39,13 @@ def load(
     Exit codes: 0 loaded, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.superuser import run_as
     from qunfs.dump.loading import Load, lines_of, verify
 
-    progress = Status()
-    try:
+    with working(EXIT_FAILED) as on_progress:
         loaded = cluster.load(directory)
         name = superuser_of(loaded, client, changes=True).name
-        on_progress = rarely(progress)
         with open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-") as source:
             of = ""
             if source.seekable():
@@ -59,13 +58,7 @@ def load(
                 await loading.run(source)
                 return loading
 
-            end = run_as(loaded, name, wait, on_progress, work)
-        progress.clear()
-        if end is None:
-            raise KeyboardInterrupt
-    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
-        progress.clear()
-        raise typer.Exit(not_done(error, EXIT_FAILED)) from error
+            end = finished(run_as(loaded, name, wait, on_progress, work))
     directories = "1 directory" if end.directories == 1 else f"{end.directories} directories"
     say(f"{directories}, {counted(end.files, 'other object')}, {counted(end.names, 'name')}")
     if end.replicated:

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.base.paths import open_log
-from qunfs.cli.options import ClientName, ClusterDirectory
+from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, Wait
 from qunfs.cli.output import Status, say
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY
 from qunfs.protocol.model.errors import LocalError
@@ -25,18 +25,13 @@ def mount(
     directory: ClusterDirectory,
     mountpoint: Annotated[Path, typer.Argument(parser=Path, metavar="MOUNTPOINT", help="An existing directory.")],
     client: ClientName = None,
-    contents: Annotated[
-        Path | None,
-        typer.Option(metavar="PATH", help="Local directory for file contents; DIR/clients/NAME/contents by default."),
-    ] = None,
+    contents: ContentsFolder = None,
     foreground: Annotated[bool, typer.Option("-f", "--foreground", help="Stay in the foreground.")] = False,
     options: Annotated[
         list[str] | None,
         typer.Option("-o", metavar="OPTS", help="Mount options with commas between them, for example attr_timeout=0."),
     ] = None,
-    wait: Annotated[
-        float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")
-    ] = WAIT_SECONDS,
+    wait: Wait = WAIT_SECONDS,
     report_to: Annotated[int, typer.Option(hidden=True)] = -1,
 ) -> None:
     """Mount a cluster's file system.

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
+from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, MetricsAddress, Wait
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -24,10 +24,7 @@ def nfs(
         str, typer.Option(metavar="ADDRESS:PORT", help="Where to listen; port 0 takes a free one.")
     ] = "127.0.0.1:2049",
     client: ClientName = None,
-    contents: Annotated[
-        Path | None,
-        typer.Option(metavar="PATH", help="Local directory for file contents; DIR/clients/NAME/contents by default."),
-    ] = None,
+    contents: ContentsFolder = None,
     export: Annotated[
         list[str] | None,
         typer.Option(metavar="LINE", help="'PATH CLIENT(OPTIONS)...', as in /etc/exports; may be repeated."),
@@ -47,7 +44,7 @@ def nfs(
         float,
         typer.Option(min=1.0, max=3600.0, metavar="SECONDS", help="How long locks can be reclaimed after a restart."),
     ] = 45.0,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    wait: Wait = 30.0,
     metrics: MetricsAddress = None,
 ) -> None:
     """Serve a cluster over NFS.

@@ -37,6 +37,15 @@ ClientName = Annotated[
     ),
 ]
 
+Wait = Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")]
+
+AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the text.")]
+
+ContentsFolder = Annotated[
+    Path | None,
+    typer.Option(metavar="PATH", help="Local directory for file contents; DIR/clients/NAME/contents by default."),
+]
+
 
 def finite(seconds: float) -> float:
     """Refuses "nan" and "inf", which pass for numbers."""

@@ -1,8 +1,11 @@
 """What the commands that may take long show meanwhile, and when they fail."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, TypeVar
+
+import typer
 
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
@@ -38,6 +41,18 @@ def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str
             progress.show(text)
 
     return on_progress
+
+
+@contextmanager
+def working(
+    failed: int, line_after_s: float = PROGRESS_AFTER_S, bar_after_s: float = PROGRESS_AFTER_S
+) -> Iterator[Callable[[str], None]]:
+    """What shows how far the block is.  If it fails, however, this says why and ends the command with ``failed``."""
+    try:
+        with Status() as line:
+            yield rarely(line, bar_after_s if line.interactive else line_after_s)
+    except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
+        raise typer.Exit(not_done(error, failed)) from error
 
 
 def not_done(error: BaseException, failed: int) -> int:

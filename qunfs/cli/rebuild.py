@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from qunfs.admin.litter import litter_lines
-from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption
+from qunfs.cli.options import ClientName, ClusterDirectory, Durability, DurabilityOption, Wait
 from qunfs.cli.output import Status, say
 from qunfs.cli.progress import finished, rarely
 from qunfs.compat.old_names import attributes_of
@@ -29,7 +29,7 @@ def rebuild(
     ] = False,
     durability: DurabilityOption = Durability.SYNC,
     client: ClientName = None,
-    wait: Annotated[float, typer.Option(min=1.0, metavar="SECONDS", help="How long to wait for a quorum.")] = 30.0,
+    wait: Wait = 30.0,
 ) -> None:
     """Rebuild a server's data from the other servers.
 
@@ -49,9 +49,10 @@ def rebuild(
     Exit codes: 0 it is ready, 1 it is not (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
     from qunfs.admin.rebuilding import await_ready, discard
     from qunfs.admin.starting import start
-    from qunfs.admin.superuser import run_as, superuser_of
+    from qunfs.admin.superuser import run_as
     from qunfs.cluster import taken
     from qunfs.host import processes
 
@@ -84,16 +85,12 @@ def rebuild(
 
 
 def _fill_blocks(loaded: "Cluster", server: int, client: str, wait: float) -> None:
-    """Servers do not learn blocks from each other: only a client can tell which are in use.  Raises LocalError."""
-    from qunfs.block_server.supervisor import require_running
+    """Servers do not fetch blocks from each other: only a client can tell which are in use.  Raises LocalError."""
+    from qunfs.admin.rebuilding import require_may_fill
     from qunfs.cli.contents_reports import tell_scrubbed
     from qunfs.cli.contents_work import run_scrub
-    from qunfs.host import processes
 
-    if loaded.client(client).quota_bytes is not None:
-        raise LocalError(f"its blocks would count against the quota of {client}: choose another client with --client")
-    if processes.replica_pid(loaded, server) is not None:
-        require_running(loaded, [server])
+    require_may_fill(loaded, server, client)
     done = run_scrub(loaded, client, wait, quick=True)
     tell_scrubbed(done)
     if why := done.troubles().get(server):

@@ -10,6 +10,7 @@ from qunfs.admin.cluster_status import ClusterStatus, what_is_missing
 from qunfs.admin.suspects import Suspect
 from qunfs.base.words import counted, named, size
 from qunfs.cli.screen import wrapped
+from qunfs.scan.replica_status import HELD
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -23,13 +24,7 @@ FIGURES: Final = {
 }
 """What a replica's counters add up to, since it started."""
 
-ROOM: Final = {
-    "live objects": "live_objects",
-    "removed": "dead_objects",
-    "tombstones": "tombstones",
-    "in use": "bytes_used",
-    "on disk": "bytes_on_disk",
-}
+ROOM: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on disk"), HELD, strict=True))
 """What a replica holds: the heading, and the key in its status."""
 
 

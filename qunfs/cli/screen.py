@@ -7,6 +7,7 @@ import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from qunfs.base.words import plain
 from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -19,11 +20,6 @@ _CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|$)")
 def width() -> int:
     """Of the terminal; 80 for a file or a pipe."""
     return max(20, shutil.get_terminal_size().columns) if sys.stdout.isatty() else COLUMNS
-
-
-def plain(text: str) -> str:
-    """Somebody else's text, with what a terminal would act on spelled out."""
-    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory, finite
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, finite
 from qunfs.compat.old_names import attributes_of
 
 __getattr__ = attributes_of(__name__)
@@ -13,7 +13,7 @@ __getattr__ = attributes_of(__name__)
 def status(
     directory: ClusterDirectory,
     client: ClientName = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the tables.")] = False,
+    as_json: AsJson = False,
     check: Annotated[bool, typer.Option("--check", help="Read and write, and give a verdict for monitoring.")] = False,
     timeout: Annotated[
         float, typer.Option(min=1.0, callback=finite, metavar="SECONDS", help="How long --check waits for answers.")

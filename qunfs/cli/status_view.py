@@ -17,10 +17,10 @@ from qunfs.admin.litter import litter_objects, littering, littering_lines
 from qunfs.admin.older import newest, older, steady_status
 from qunfs.admin.rebuilding import progress
 from qunfs.admin.suspects import suspects
-from qunfs.base.words import counted
+from qunfs.base.words import counted, plain
 from qunfs.cli.output import Status, console
 from qunfs.cli.replica_view import FIGURES, ROOM, accusations, explanations, figures, headline, room_cells
-from qunfs.cli.screen import columns, plain, tell, tell_whole, wrapped
+from qunfs.cli.screen import columns, tell, tell_whole, wrapped
 from qunfs.cluster import Cluster
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.which_mount import trace_address
-from qunfs.base.words import counted
+from qunfs.base.words import counted, plain
 from qunfs.cli.output import say
-from qunfs.cli.screen import columns, plain
+from qunfs.cli.screen import columns
 from qunfs.host import mounts
 from qunfs.net.local import is_trusted
 from qunfs.protocol.model.errors import LocalError

@@ -34,15 +34,12 @@ def umount(
     from qunfs.protocol.model.errors import LocalError
 
     folder = unsent.folder_named_at(mountpoint)
-    status = Status()
-    try:
+    with Status() as status:
         mounts.unmount(
             mountpoint,
             lazy=lazy,
             seconds_max=wait,
             on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
         )
-    finally:
-        status.clear()
     if folder is not None and (left := unsent.left_in(folder)):
         raise LocalError(f"{mountpoint}: unmounted, but {left}")

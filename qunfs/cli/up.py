@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from qunfs.base.words import counted
+from qunfs.base.words import counted, named
 from qunfs.cli.options import ClusterDirectory, Durability, DurabilityOption, ListenOption, MetricsAddress, listen_on
 from qunfs.cli.output import Status, say
 from qunfs.compat.old_names import attributes_of
@@ -60,19 +60,15 @@ def up(
     here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     started: list[int] = []
-    status = Status()
 
     def on_listening(server: int) -> None:
         started.append(server)
-        if status.interactive:
-            status.show(f"{len(started)} of {len(missing)} replicas listen")
+        status.show_on_terminal(f"{len(started)} of {len(missing)} replicas listen")
 
     arguments = ["--durability", durability.value, *(["--accept-loss"] if accept_loss else [])]
     arguments += ["--metrics", metrics.removesuffix("+") + "+"] if metrics else []
-    try:
+    with Status() as status:
         lost = start(loaded, missing, arguments, on_listening, say)
-    finally:
-        status.clear()
     listening = f"{counted(len(here), 'replica')} listen{'s' if len(here) == 1 else ''}"
     say(listening + (f", {len(running)} of them did before" if running else ""))
     for warning in loopback_warnings(loaded, missing):
@@ -91,7 +87,10 @@ def up(
             break
     older = _tell_of_older_files(loaded, running)
     if running or len(here) < loaded.n:  # those just started have this machine's clock
-        _tell_of_clocks(loaded)
+        from qunfs.admin.clocks import clocks_of
+
+        for line in clocks_of(loaded):
+            say(line)
     if loaded.replicates_contents:
         try:
             _await_blocks(loaded, [server for server in here if server not in older])
@@ -107,13 +106,6 @@ def _await_blocks(loaded: "Cluster", servers: Sequence[int]) -> None:
     say(f"{counted(len(servers), 'block server')} listen{'s' if len(servers) == 1 else ''}")
 
 
-def _tell_of_clocks(loaded: "Cluster") -> None:
-    from qunfs.admin.clocks import clocks_of
-
-    for line in clocks_of(loaded):
-        say(line)
-
-
 def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]:
     """Say and return which replicas have not been told that cluster.toml has changed since they started."""
     from qunfs.host import processes, reloading
@@ -122,17 +114,15 @@ def _tell_of_older_files(loaded: "Cluster", running: Sequence[int]) -> list[int]
     words = {server: reloading.last_word(loaded, server, pid) for server, pid in pids.items()}
     older = [server for server, word in words.items() if word is not None and word.version < loaded.version]
     if older:
-        who = f"replica{'s' if len(older) > 1 else ''} {', '.join(map(str, older))}"
-        say(f"{who}: with an older cluster.toml; qunfs reload {shlex.quote(str(loaded.directory))}")
+        say(f"{named('replica', older)}: with an older cluster.toml; qunfs reload {shlex.quote(str(loaded.directory))}")
     return older
 
 
 def _tell_of_others(loaded: "Cluster", others: Sequence[int]) -> None:
     """Say which replicas are not this machine's, and how that is known."""
     if others:
-        listed = f"replica{'s' if len(others) > 1 else ''} {', '.join(map(str, others))}"
         say(
-            f"not started: {listed}, whose keys are not in {loaded.directory / 'servers'}; "
+            f"not started: {named('replica', others)}, whose keys are not in {loaded.directory / 'servers'}; "
             f"on the machines that have them: qunfs up, or qunfs serve --server {others[0]}"
         )
 

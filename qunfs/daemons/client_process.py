@@ -4,23 +4,26 @@ import dataclasses
 import logging
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from qunfs.admin.suspects import as_suspect, of_blocks
+from qunfs.admin.waiting import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
-from qunfs.base.words import in_words, ways_out
+from qunfs.base.words import in_words
 from qunfs.cluster import FILE_NAME, Cluster, taken
-from qunfs.daemons.mount_reports import WAITING
+from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.daemons.mount_versions import FileVersions
-from qunfs.host import mounts
+from qunfs.host import mounts, whereabouts
+from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.protocol.model.operation import Credentials
@@ -37,6 +40,22 @@ log = logging.getLogger("qunfs.mount")
 Announce = Callable[..., None]
 
 
+@contextmanager
+def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
+    """Around such a process's ``trio.run``: its log, one error for the user, and the end of its record."""
+    throttle = log_to_standard_error()
+    whereabouts.hold(cluster.run_directory)
+    try:
+        yield throttle
+    except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again
+        error = expected_error(group)
+        announce(FAILED, str(error))
+        raise error from group
+    finally:
+        throttle.tell(at_the_end=True)
+        mounts.remove_record(cluster, os.getpid())
+
+
 def expected_error(group: BaseExceptionGroup[BaseException]) -> LocalError:
     """The one error to tell the user of.  Raises the group if a bug is in it."""
     expected, others = group.split(lambda error: isinstance(error, LocalError | OSError | MemoryError))
@@ -51,11 +70,7 @@ async def stop_on_signals(scope: trio.CancelScope, doing: str) -> None:
     ending = (signal.SIGTERM, signal.SIGINT, *((signal.SIGHUP,) if hangs_up else ()))
     for number in ending:  # what the receiver restores when it is done
         signal.signal(number, signal.SIG_IGN)
-    with trio.open_signal_receiver(*ending) as signals:
-        async for number in signals:
-            log.info("%s: %s", signal.Signals(number).name, doing)
-            scope.cancel()
-            return
+    log.info("%s: %s", (await cancel_on_signal(scope, *ending)).name, doing)
 
 
 async def keep_record(
@@ -160,32 +175,15 @@ async def await_quorum(
 ) -> None:
     """One operation straight to the replicas: without a quorum nothing is mounted that would hang."""
     taken.take(core.cluster)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_report_waiting, core, announce)
-        nursery.start_soon(_give_up, core, seconds)
-        uid, gid = os.getuid(), os.getgid()
-        try:
-            result = await service.getattr(Credentials(uid, gid), ROOT)
-        except OperationRefused as error:
-            raise LocalError(
-                f"client {client} may not act for user {uid} and group {gid} "
-                f"(squash, uids and gids in {FILE_NAME}): mount as a user for whom it may, or choose another --client"
-            ) from error
-        nursery.cancel_scope.cancel()
-    if result.status == nfsstat3.NFS3ERR_STALE:
+    uid, gid = os.getuid(), os.getgid()
+    try:
+        status = await read_root(core, service, Credentials(uid, gid), seconds, partial(announce, WAITING))
+    except* OperationRefused as error:
+        raise LocalError(
+            f"client {client} may not act for user {uid} and group {gid} "
+            f"(squash, uids and gids in {FILE_NAME}): mount as a user for whom it may, or choose another --client"
+        ) from error
+    if status == nfsstat3.NFS3ERR_STALE:
         raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
-    if result.status != nfsstat3.NFS3_OK:
-        raise LocalError(f"the root directory cannot be read: {result.status.name}")
-
-
-async def _give_up(core: "QuClient", seconds: float) -> None:
-    """Raises LocalError when the time is over: what an operation waits for is known only while it waits."""
-    await trio.sleep(seconds)
-    reason = core.waiting(0.0) or "no answer from the replicas"
-    raise LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
-
-
-async def _report_waiting(core: "QuClient", announce: Announce) -> None:
-    while True:
-        await trio.sleep(2 * RECORD_SECONDS)
-        announce(WAITING, core.waiting() or "waiting for the replicas' answers")
+    if status != nfsstat3.NFS3_OK:
+        raise LocalError(f"the root directory cannot be read: {status.name}")

@@ -19,17 +19,16 @@ from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.daemons.client_process import (
     Announce,
     await_quorum,
-    expected_error,
+    client_daemon,
     keep_folder_clean,
     keep_record,
     stop_on_signals,
     tell_counts,
 )
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, WRITEBACK, typed_options
-from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY, Announcer
+from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
-from qunfs.host import mounts, whereabouts
-from qunfs.host.log_file import log_to_standard_error
+from qunfs.host import mounts
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
@@ -60,18 +59,9 @@ def serve(request: MountRequest, report_to: int) -> None:
 
 def serve_here(request: MountRequest, announce: Announce) -> None:
     """Serve a mount until it is unmounted, SIGTERM or SIGINT.  Raises LocalError when it could not be mounted."""
-    throttle = log_to_standard_error()
-    whereabouts.hold(request.cluster.run_directory)
-    try:
+    with client_daemon(request.cluster, announce) as throttle:
         if not trio.run(_serve, request, announce, throttle):
             raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
-    except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again
-        error = expected_error(group)
-        announce(FAILED, str(error))
-        raise error from group
-    finally:
-        throttle.tell(at_the_end=True)
-        mounts.remove_record(request.cluster, os.getpid())
     log.info("unmounted %s", request.mountpoint)
 
 

@@ -22,7 +22,7 @@ from qunfs.cluster import Cluster
 from qunfs.daemons.block_access import block_access
 from qunfs.daemons.client_process import (
     await_quorum,
-    expected_error,
+    client_daemon,
     keep_folder_clean,
     keep_record,
     stop_on_signals,
@@ -31,8 +31,7 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_reports import Announcer
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
-from qunfs.host import mounts, whereabouts
-from qunfs.host.log_file import log_to_standard_error
+from qunfs.host import mounts
 from qunfs.host.notifying import tell_ready
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
@@ -81,16 +80,9 @@ class NfsRequest:
 def serve(request: NfsRequest) -> None:
     """Until SIGTERM or SIGINT.  Raises LocalError."""
     access = Access(request.exports, load_key(request.cluster.directory))
-    throttle = log_to_standard_error()
-    whereabouts.hold(request.cluster.run_directory)
-    raise_descriptor_limit()
-    try:
+    with client_daemon(request.cluster, Announcer(None)) as throttle:
+        raise_descriptor_limit()
         trio.run(_run, request, access, throttle)
-    except BaseExceptionGroup as group:
-        raise expected_error(group) from None
-    finally:
-        throttle.tell(at_the_end=True)
-        mounts.remove_record(request.cluster, os.getpid())
 
 
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:

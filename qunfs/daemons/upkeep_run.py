@@ -17,8 +17,9 @@ from qunfs import cluster
 from qunfs.admin.asking import answers_of
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import post_scrub, surveying
+from qunfs.admin.credentials import superuser_of
 from qunfs.admin.litter import litter_lines
-from qunfs.admin.superuser import run_as, superuser_of
+from qunfs.admin.superuser import run_as
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
 from qunfs.base.words import counted, in_words, size

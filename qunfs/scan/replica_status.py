@@ -7,10 +7,8 @@ from typing import Any, Final
 
 from qunfs.protocol.model.disk_space import Room
 
-_COUNTS: Final = (
-    *("uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs"),
-    *("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk"),
-)
+HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
+_COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
 _TEXT_MAX: Final = 400
 
 

@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin import empty_start, rebuilding
+from qunfs.admin import empty_start, inspect_asking, rebuilding
 from qunfs.admin.asking import ask, with_client
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.bench.system import temporary_replicas
-from qunfs.cli import inspect_asking, screen
+from qunfs.cli import screen
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, changing
 from qunfs.driver import base

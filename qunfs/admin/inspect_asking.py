@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 import trio
 
-from qunfs.admin.asking import ANSWER_SECONDS_MAX, credentials_of
+from qunfs.admin.asking import ANSWER_SECONDS_MAX
 from qunfs.admin.causes import cause_of
-from qunfs.base.words import ways_out
-from qunfs.cli.screen import plain
+from qunfs.admin.credentials import credentials_of
+from qunfs.base.words import plain, ways_out
 from qunfs.cluster import Client
 from qunfs.driver.client import QuClient
 from qunfs.nfs.calls import parse_answer

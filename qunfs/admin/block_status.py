@@ -1,0 +1,112 @@
+"""The part of a cluster's status that only replicated contents have."""
+
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from qunfs.admin.asking import ANSWER_SECONDS_MAX
+from qunfs.admin.causes import cause_of
+from qunfs.admin.suspects import Suspect, hearsay
+from qunfs.admin.upkeep_health import jobs_on
+from qunfs.blocks import placing
+from qunfs.blocks.client import BlockClient, Usage
+from qunfs.blocks.names import SEALED_BYTES_MAX
+from qunfs.cluster import Client, Cluster
+from qunfs.driver.registers import Registers, open_registers
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.upkeep import notices, presence, records, scrubbing
+from qunfs.upkeep.notices import Notice
+from qunfs.upkeep.schedule import Record
+
+
+class BlockStatus:
+    """Asks the block servers and reads the registers, for a few seconds at most."""
+
+    def __init__(self, loaded: Cluster, client: str | None) -> None:
+        self.cluster, self._client, self.copies = loaded, client, placing.copies(loaded.quorums)
+        self._usages: dict[int, Usage] = {}
+        self._why: dict[int, str] = {}
+        self.mounts: list[Notice] = []
+        self.scrub: Notice | None = None
+        self.upkeep: dict[str, Record] = {}
+        self.unread = {one.name for one in loaded.clients if one.rights == "rw"}
+        trio.run(self._ask)
+        self.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))
+
+    async def _ask(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._ask_servers)
+            nursery.start_soon(self._read_registers)
+
+    async def _ask_servers(self) -> None:
+        blocks = BlockClient(self.cluster, self._client)
+
+        async def ask(server: int) -> None:
+            with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(OSError):
+                self._usages[server] = await blocks.usage(server)
+            self._why |= blocks.why_unreached()
+
+        async with blocks.running(), trio.open_nursery() as nursery:
+            for server in range(self.cluster.n):
+                nursery.start_soon(ask, server)
+
+    async def _read_registers(self) -> None:
+        async with open_registers(self.cluster, client=self._client) as registers, trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + ANSWER_SECONDS_MAX
+            for name in self.unread:
+                nursery.start_soon(self._read_mounts, registers, name)
+            with suppress(OperationRefused):
+                if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE):
+                    self.scrub = {**scrub, "suspects": presence.suspects_in(scrub, self.cluster.n)}
+                for job in jobs_on(self.cluster):
+                    if (record := await records.read(registers, job)) and record.at:
+                        self.upkeep[job] = record
+
+    async def _read_mounts(self, registers: Registers, name: str) -> None:
+        with suppress(OperationRefused):
+            found = await presence.mounts_of(registers, name)
+            self.mounts += [mount for mount in found if not presence.is_here(self.cluster, mount)]
+            self.unread.remove(name)
+
+    def suspects(self) -> list[Suspect]:
+        """What other machines' mounts and the last scrub hold against servers."""
+        told = [one for mount in self.mounts for one in hearsay(mount["suspects"], name_of(mount))]
+        return told + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
+
+    def as_object(self) -> dict[str, Any]:
+        """For programs."""
+        contents = {
+            "copies": self.copies,
+            "servers": self.servers(),
+            "clients": [{"client": c.name, "bytes": self.use(c), "quota": c.quota_bytes} for c in self.cluster.clients],
+            "scrub": self.scrub,
+            "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
+        }
+        return {"contents": contents, "other_mounts": self.mounts, "other_mounts_complete": not self.unread}
+
+    def servers(self) -> list[dict[str, Any]]:
+        """The block servers, a row for each."""
+        rows = []
+        for server in self.cluster.servers:
+            row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
+            if usage := self._usages.get(server.index):
+                state = "running" if usage.free >= SEALED_BYTES_MAX else "full"
+                row |= {"state": state, "blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free}
+            else:
+                reason = self._why.get(server.index)
+                row |= {"cause": cause_of(reason), "reason": reason}
+            rows.append(row)
+        return rows
+
+    def use(self, client: Client) -> int:
+        """An estimate without the copies.  No server counts for more than one that must be correct."""
+        told, b = sorted(usage.clients.get(client.index, 0) for usage in self._usages.values()), self.cluster.b
+        if len(told) <= b:
+            return 0
+        return sum(min(one, told[-1 - b]) for one in told) * self.cluster.n // len(told) // self.copies
+
+
+def name_of(mount: Notice) -> str:
+    """A mount of another machine, for people."""
+    return f"{mount['mountpoint']} on {mount['host']} ({mount['client']})"

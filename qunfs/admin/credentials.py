@@ -1,0 +1,30 @@
+"""As which client, and for which user, administration acts."""
+
+import os
+
+from qunfs.cluster import Client, Cluster
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
+
+
+def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
+    """The client to appear as, if it may read everything, and change it if that is wanted.  Raises LocalError."""
+    principal = loaded.client(name)
+    if not principal.may_act_for_root:
+        raise LocalError(
+            f"client {principal.name} may not act for root (squash, uids and gids in cluster.toml): "
+            "choose one that may with --client"
+        )
+    if changes and principal.rights != "rw":
+        raise LocalError(f"client {principal.name} may only read: choose one that may write with --client")
+    return principal
+
+
+def credentials_of(client: Client) -> Credentials:
+    """Root if a client may act for root, or else this user, or else somebody for whom it may."""
+
+    def allowed(own: int, lowest: int, highest: int) -> int:
+        lowest = max(lowest, int(client.squash != "none"))
+        return next((number for number in (0, own) if lowest <= number <= highest), lowest)
+
+    return Credentials(allowed(os.getuid(), *client.uids), allowed(os.getgid(), *client.gids))

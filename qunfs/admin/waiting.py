@@ -1,0 +1,48 @@
+"""How commands and daemons that work through a client begin and end: they await a quorum, and stop on a signal."""
+
+import signal
+from collections.abc import Callable
+
+import trio
+
+from qunfs.base.words import ways_out
+from qunfs.driver.client import QuClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
+
+
+async def read_root(
+    core: QuClient, service: MetadataService, who: Credentials, seconds: float, show: Callable[[str], None]
+) -> nfsstat3:
+    """One operation that needs a quorum: what is missing is known only while one waits.  Raises LocalError."""
+
+    async def give_up() -> None:
+        with trio.move_on_after(seconds):
+            while True:
+                await trio.sleep(2.0)
+                show(core.waiting() or "waiting for the replicas' answers")
+        raise no_quorum(core, seconds)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(give_up)
+        try:
+            return (await service.getattr(who, ROOT)).status
+        finally:
+            nursery.cancel_scope.cancel()
+
+
+def no_quorum(core: QuClient, seconds: float) -> LocalError:
+    """What operations wait for, and what to do."""
+    reason = core.waiting(0.0) or "no answer from the replicas"
+    return LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
+
+
+async def cancel_on_signal(scope: trio.CancelScope, *numbers: signal.Signals) -> signal.Signals:
+    """Which of them has come."""
+    with trio.open_signal_receiver(*numbers) as signals:
+        number = await anext(signals)
+    scope.cancel()
+    return signal.Signals(number)
