@@ -8,10 +8,14 @@ _OBJECTS: Final = 50_000
 """More live ones than before call for a look: what is found then is of ended connections and errors, some megabytes."""
 YOUNG_EVERY_S: Final = 0.05
 ALL_EVERY_S: Final = 3600.0
+_NEVER: Final = (1 << 31) - 1
 
 
 def collect_rarely() -> None:
     """From now on.  What is there already is code and tables, and is left out."""
+    if gc.get_freeze_count():  # a replica begins again in the same process, and the one before is garbage
+        gc.unfreeze()
+        gc.collect()
     gc.freeze()
     gc.set_threshold(_OBJECTS)
     skip_at_exit()
@@ -25,6 +29,7 @@ class Collector:
     """
 
     def __init__(self, now: float) -> None:
+        gc.set_threshold(gc.get_threshold()[0], _NEVER, _NEVER)  # or a burst of new objects calls for a look at all
         self.due = now + YOUNG_EVERY_S
         self._all_due = now + ALL_EVERY_S
 

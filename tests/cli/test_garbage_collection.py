@@ -21,6 +21,11 @@ class Cache:
 
 if sys.argv[1] == "serving":
     garbage_collection.collect_rarely()
+elif sys.argv[1] == "again":
+    before = Cache()
+    garbage_collection.collect_rarely()
+    del before
+    garbage_collection.collect_rarely()
 elif sys.argv[1] == "--version":
     from qunfs.cli.main import main
 
@@ -50,16 +55,23 @@ class Cycle:
 
 
 def test_a_collector_looks_at_an_object_once_and_then_only_rarely() -> None:
-    gc.disable()
+    thresholds = gc.get_threshold()
     try:
         collector, lasting = Collector(0.0), Cycle()
         young, old = weakref.ref(Cycle()), weakref.ref(lasting)
         collector.step(YOUNG_EVERY_S)
         assert young() is None
         del lasting
-        collector.step(ALL_EVERY_S - 1)
+        for _ in range(20):
+            collector.step(ALL_EVERY_S - 1)
+        burst = [[] for _ in range(3 * thresholds[0])]
+        assert burst
         assert old() is not None
         collector.step(ALL_EVERY_S)
         assert old() is None
     finally:
-        gc.enable()
+        gc.set_threshold(*thresholds)
+
+
+def test_a_process_that_begins_again_frees_what_it_had() -> None:
+    assert said_by("again") == "taken apart\n"
