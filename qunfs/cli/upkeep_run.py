@@ -102,7 +102,9 @@ async def _require_same_file(core: QuClient) -> None:
 async def _has_never_had_files(core: QuClient) -> bool:
     """So it is when all replicas have lost their data.  Blocks that are there then belong to a dump."""
     (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
-    header = dict(top.result[0]).get(DIRECTORY_ROW) if top is not None and top.ok else None
+    if top is None or not top.ok:
+        raise LocalError("the root directory cannot be read, so no block is taken for garbage: see qunfs fsck")
+    header = dict(top.result[0]).get(DIRECTORY_ROW)
     return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
 
 
