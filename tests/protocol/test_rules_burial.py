@@ -14,6 +14,7 @@ from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.messages import TOMBSTONE, Recall, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Call, Code
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.graveyard import (
     ALL,
@@ -63,6 +64,18 @@ def buried_at_one(yard: Graveyard) -> None:
 
 
 # ---- replicas
+
+
+def test_a_replica_that_is_alone_buries_without_going_through_its_live_objects() -> None:
+    """No reply moves it on, so each page of them would take a tick."""
+    yard = Graveyard(threshold(0))
+    yard.send(yard.request(removing(FILE, b"f"), [0]), [0])
+    yard.now += HOUR_S
+    for number in range(1, 200):
+        yard.send(yard.request(creating(OTHER + 6 * number, b"%d" % number), [0]), [0])
+    yard.replicas[0].hurry()
+    yard.run(0, seconds=1.5)
+    assert (yard.buried(), yard.replicas[0].status()["burial_passes"]) == ([0], 1)
 
 
 def test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not(yard) -> None:

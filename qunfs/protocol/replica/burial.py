@@ -77,7 +77,7 @@ class Burial:
 
     def hurry(self) -> None:
         """Go through everything now."""
-        for one in (self._removed, self._all):
+        for one in (self._removed, self._all) if self._others else (self._removed,):  # alone, it has missed nothing
             one.begin()
             one.is_hurried = True
         self._is_counted = True
