@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from qunfs.protocol.model.errors import StorageError
 
 JOURNAL_BYTES: Final = 4 << 20
-"""Room for some 2,000 updates between two checkpoints."""
+"""Room for some 2,000 updates; a full log calls for a checkpoint."""
 
 MAGIC: Final = b"qunfs journal 3\n"
 _ANY_MAGIC: Final = b"qunfs journal "

@@ -90,6 +90,7 @@ class LmdbRows:
             writemap=self._maps,
             sync=not self._maps,
             metasync=not self._maps,
+            readahead=False,  # it brings large folios, and a page that changes has all of its folio written
         )
 
     def get(self, key: bytes) -> bytes | None:
