@@ -1,22 +1,62 @@
-"""The releases' ways into the file layer, for ``qunfs.compat.old_names``.  Nothing in this project uses them."""
+"""The releases' ways into the file layer, for ``qunfs.compat.old_names``.  Nothing in this project uses them.
+
+Importing this module gives ``OpenFile`` and ``Files`` their old members back.
+"""
 
 import os
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import fields, replace
+from functools import wraps
+from typing import Any, Final
 
+import pyfuse3
+
+from qunfs.fuse_client.errors import errno_of
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.mapped import is_write_back
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import roots
+from qunfs.vfs import local, roots
 from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.local import LocalContents
-from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.open_file import Handle, LocalState, OpenFile
 from qunfs.vfs.replication import Replication
 
 Void = Callable[[int], None]
+
+_WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
+
+
+class _Refusal(pyfuse3.FUSEError, StatusError):
+    """Some statuses came as either of the two."""
+
+    def __init__(self, _errno: int) -> None:
+        pass
+
+
+@contextmanager
+def _old_errors() -> Iterator[None]:
+    try:
+        yield
+    except StatusError as error:
+        if error.status not in _WERE_FUSE_ERRORS:
+            raise
+        refusal = _Refusal(errno_of(error.status))
+        refusal.status = error.status
+        raise refusal from None
+
+
+def _of_layer(method: Callable[..., Any]) -> Any:
+    @wraps(method)
+    async def call(self: "FileIO", /, *args: Any, **kwargs: Any) -> Any:
+        with _old_errors():
+            return await method(self._layer, *args, **kwargs)
+
+    return call
 
 
 class FileIO:
@@ -27,16 +67,24 @@ class FileIO:
     def __init__(
         self, service: MetadataService, contents: ContentStore, files: Files, void: Void, *, revalidate: bool = True
     ) -> None:
-        files.kernel = KernelCaches(void, self._replication.nursery if self._replication else None)
-        self._layer: Any = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
+        before = _caches_of(files)
+        files.kernel = self._kernel = KernelCaches(void, self._replication.nursery if self._replication else None)
+        self._kernel.sizes, self._kernel._longer = before.sizes, before._longer
+        self._layer = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
         inner: Any = self._layer._contents
-        self._local: LocalContents = getattr(inner, "_local", inner)
-        self.write, self.tell_loss = inner.write, inner.tell_loss
-        self.fetch_and_read, self.flush, self.resize = self._layer.read, self._layer.report, self._layer.truncate
-        self.find_end, self.before_telling = inner.prepare_write, self._local.sync_before_growing
+        self._contents = inner
+        self._local: local.LocalContents = getattr(inner, "_local", inner)
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._layer, name)
+    open = _of_layer(FileLayer.open)
+    know = _of_layer(FileLayer.know)
+    fetch_and_read = _of_layer(FileLayer.read)
+    resize = truncate = _of_layer(FileLayer.truncate)  # today's AttributeWriter calls the second
+    set_with_changes = _of_layer(FileLayer.set_with_changes)
+    flush = _of_layer(FileLayer.report)
+    fsync = _of_layer(FileLayer.fsync)
+    sync = _of_layer(FileLayer.sync)
+    release = _of_layer(FileLayer.release)
+    close = _of_layer(FileLayer.close)
 
     @property
     def on_lost_writes(self) -> Callable[[], None] | None:
@@ -46,14 +94,28 @@ class FileIO:
     def on_lost_writes(self, call: Callable[[], None] | None) -> None:
         self._local.on_lost_writes = call
 
+    def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
+        return self._layer.opened_new(attributes, credentials, flags)
+
+    def abandon(self, handle: Handle) -> None:
+        self._layer.abandon(handle)
+
     def read(self, handle: Handle, offset: int, size: int) -> Any:
-        try:
-            self._local.read(handle, offset, size).send(None)  # it never waits
-        except StopIteration as end:
-            return end.value
+        with _old_errors():
+            try:
+                self._local.read(handle, offset, size).send(None)  # it never waits
+            except StopIteration as end:
+                return end.value
 
     async def make_room(self, file: OpenFile) -> None:
-        await self.find_end(Handle(file, file.opener))
+        await self._contents.prepare_write(Handle(file, file.opener))
+
+    def write(self, handle: Handle, offset: int, data: bytes) -> Any:
+        with _old_errors():
+            return self._contents.write(handle, offset, data)
+
+    async def before_telling(self, file: OpenFile) -> None:
+        await self._local.sync_before_growing(file)
 
 
 class ReplicatedIO(FileIO):
@@ -72,18 +134,76 @@ class ReplicatedIO(FileIO):
         self._replication = replication
         super().__init__(service, contents, files, void, revalidate=revalidate)
 
+    def abandon(self, handle: Handle) -> None:
+        self._kernel.released(handle)
+        super().abandon(handle)
+
+    async def find_end(self, handle: Handle) -> None:
+        await self._contents.prepare_write(replace(handle, appends=True))
+
     def may_be_outdated(self, file: OpenFile) -> bool:
-        return self.outdated(file.object) is not None
+        return self._layer.outdated(file.object) is not None
+
+    def tell_loss(self, file: OpenFile) -> None:
+        self._contents.tell_loss(file)
 
 
 class Roots(roots.Roots):
-    """It was given what invalidates the kernel's attributes."""
+    """It was given what invalidates the kernel's attributes, and kept track of the kernel's pages."""
+
+    _kernel: KernelCaches
 
     def __init__(self, service: MetadataService, contents: ContentStore, files: Files, vault: Any, void: Void) -> None:
         super().__init__(service, contents, files, vault)
         self._kernel = KernelCaches(void)
 
+    def has_good_pages(self, file: OpenFile) -> bool:
+        handle = Handle(file, file.opener)
+        self._kernel.opened(handle)
+        return handle.keeps_pages
+
+    def trust_pages(self, handle: Handle) -> None:
+        self._kernel.released(handle)
+
+    def distrust_pages(self, file: OpenFile) -> None:
+        self._kernel.forget(file.object)
+
 
 def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size: int) -> bool:
     """:func:`is_write_back` for local contents."""
     return is_write_back(file, writer, os.fstat(fd).st_size, offset, size)
+
+
+def _caches_of(files: Files) -> KernelCaches:
+    """Every table of open files kept what a kernel knows."""
+    if not isinstance(files.kernel, KernelCaches):
+        files.kernel = KernelCaches(lambda _: None)
+    return files.kernel
+
+
+def _field_of(part: str, name: str, default: object = None) -> property:
+    return property(
+        lambda file: getattr(getattr(file, part), name, default),
+        lambda file, value: setattr(getattr(file, part), name, value),
+    )
+
+
+_OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
+    OpenFile: {
+        **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
+        "root_ctime": _field_of("replicated", "root_ctime"),
+        "rebases": _field_of("replicated", "rebases", 0),
+        "has_lost_writes": _field_of("replicated", "has_lost_writes", False),
+        "writers": frozenset(),  # only a mount had any, and it hands out no files
+        "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
+        "drop_descriptor": lambda file: file.local.close(),
+    },
+    Files: {
+        "longer": property(lambda files: _caches_of(files)._longer),
+        "kernel_sizes": property(lambda files: _caches_of(files).sizes),
+    },
+}
+
+for _class, _members in _OLD_MEMBERS.items():
+    for _name, _member in _members.items():
+        setattr(_class, _name, _member)

@@ -159,9 +159,9 @@ class Handle:
     """Opened for reading and writing, as a mapping that writes needs it."""
     writes: bool = True
     """Opened for writing."""
-    executes: bool = False
-    """Opened by the kernel, to be run as a program."""
     keeps_pages: bool = True
     """Whether what the kernel has cached of the contents is still good."""
     rebases: int = 0
     """Those of the file when it was opened."""
+    executes: bool = False
+    """Opened by the kernel, to be run as a program."""
