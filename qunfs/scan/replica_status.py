@@ -45,7 +45,8 @@ class ReplicaStatus:
         self.clock_ahead_s = ahead if isinstance(ahead, int | float) else None
         """As the asking client has measured it."""
         self.rewrite_percent = min(100, int(self.count("rewriting"))) if "rewriting" in told else None
-        self.rewrite_failure = str(told["rewrite_failure"])[:_TEXT_MAX] if "rewrite_failure" in told else None
+        failure = told.get("rewrite_failure")
+        self.rewrite_failure = failure[:_TEXT_MAX] if isinstance(failure, str) else None
         self.clients = {one for one in _list(told.get("clients")) if type(one) is int}
         """Those that are connected to it."""
         self.unreached: dict[int, str] = {s: why[:_TEXT_MAX] for s, why in _records(told.get("unreached"), int, str)}

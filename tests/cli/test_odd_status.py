@@ -1,0 +1,41 @@
+"""Whatever one replica puts into its status, the commands that read it go on."""
+
+import functools
+import json
+
+import pytest
+
+from qunfs import cluster
+from qunfs.admin import empty_start
+from qunfs.admin.cluster_status import ClusterStatus
+from qunfs.cli import status_view, top_view
+from qunfs.scan.replica_status import HELD
+
+NESTED = functools.reduce(lambda inner, _: (inner,), range(1000), ())
+"""msgpack takes it, and repr does not."""
+ODD = [None, True, -1, 2**64 - 1, 1.7e308, -1.7e308, float("nan"), "\x1b[2J", b"\xff", {"a": 1}, ((1, 2), 3), NESTED]
+NAMES = """accepted_loss answered cause clients clock_ahead_s cpu_s damaged_objects durability file_hash file_version
+learnt_part litter lives method objects_learnt objects_unsettled reason rewrite_failure rewriting room state suspects
+synced_bytes unnoted unreached unsettled uptime_s"""
+HONEST = {"uptime_s": 9.0, "clock_ahead_s": 0.0, "lives": ((0, 1),) * 6, **dict.fromkeys(HELD, 1)}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    return cluster.create(tmp_path_factory.mktemp("odd") / "c", b=1)
+
+
+@pytest.mark.parametrize("odd", ODD, ids=range(len(ODD)))
+@pytest.mark.parametrize("stage", [{}, {"stage": "learning"}], ids=["ready", "rebuilding"])
+def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, capsys, stage, odd):
+    status = ClusterStatus(made, [dict.fromkeys([*NAMES.split(), *HELD], odd) | stage, *[HONEST] * 5])
+    monkeypatch.setattr(status_view, "steady_status", lambda *_: status)
+    status_view.tell_all(made.directory, None, as_json=True)
+    assert json.loads(capsys.readouterr().out, parse_constant=pytest.fail)["quorum"]
+
+    status_view.tell_all(made.directory, None, as_json=False)
+    looks = [top_view._Look(at, status, {}, {}) for at in (0.0, 1.0)]
+    print(*top_view._picture(made, *looks))
+    text = capsys.readouterr().out
+    assert (text.count("operations run"), "\x1b" in text) == (2, False)
+    assert empty_start._has_run(status, 3)
