@@ -1,5 +1,6 @@
 """``qunfs dump``: the whole namespace as one file."""
 
+import os
 import stat
 import sys
 from collections.abc import Iterator
@@ -101,6 +102,6 @@ def _output(name: str) -> Iterator[BinaryIO]:
             with path.open("wb") as file:
                 yield file
             return
-    with replacing(path) as draft, creating(draft) as file:
+    with replacing(path, os.urandom(4).hex()) as draft, creating(draft) as file:
         yield file
     sync_directory(path.parent)

@@ -197,6 +197,15 @@ def test_a_disk_that_fills_up_leaves_the_old_file(tmp_path: Path) -> None:
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 
+def test_two_dumps_with_one_process_id_do_not_touch_each_others_drafts(tmp_path: Path) -> None:
+    """As in containers that share a volume."""
+    with _output(str(tmp_path / "d")) as slow:
+        slow.write(b"slow")
+        with _output(str(tmp_path / "d")) as quick:
+            quick.write(b"quick")
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["slow"]
+
+
 def test_who_may_not_act_for_root_is_told_so(six: Cluster, tmp_path: Path) -> None:
     toml = six.directory / "cluster.toml"
     before = toml.read_text()
