@@ -12,7 +12,7 @@ from qunfs.admin.asking import ask
 from qunfs.cluster import Cluster, load
 from qunfs.host import processes
 from tests.cli.bundles import bundle_of, unpacked
-from tests.support.programs import done, eventually
+from tests.support.programs import done, eventually, stopped
 
 UNANNOUNCED = """
 import sys
@@ -44,6 +44,8 @@ def made(tmp_path: Path) -> Iterator[Cluster]:
             try:
                 for name in "abcdefgh":
                     (tmp_path / "m" / name).mkdir()
+                with stopped(processes.replica_pid(made, 0)):  # or a slow server 5 may be left out, and store nothing
+                    (tmp_path / "m" / "with server 5").mkdir()
             finally:
                 done("umount", tmp_path / "m")
             liar.terminate()
