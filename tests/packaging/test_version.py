@@ -50,6 +50,7 @@ def checkout(tmp_path: Path) -> Path:
         (made / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(native.ROOT / name, made / name)
     (made / "qunfs/__init__.py").touch()
+    (made / "qunfs/base/__init__.py").touch()
     git(made, "init")
     git(made, "add", ".")
     commit(made)

@@ -275,7 +275,7 @@ def test_a_replica_that_stumbles_does_not_let_a_removed_client_in_again(tmp_path
         clients.append(len(running.cluster.clients))
         if len(clients) == 1:
             remove_client(made.directory, "client-2")
-            running._read_again()
+            running._reload()
             raise service.Stumbled(Peer("client", 1))
         running.close()
 
