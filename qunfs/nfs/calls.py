@@ -146,11 +146,15 @@ class Procedures:
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
         self._receipt: tuple[bytes, int] | None = None
+        self._before_update: Callable[[], None] | None = None
 
-    def with_receipt(self, tag: bytes, now_ns: int) -> Self:
-        """The service for one procedure that changes names.  With the same 16 bytes it runs once, whoever calls it."""
+    def with_receipt(self, tag: bytes, now_ns: int, before_update: Callable[[], None] | None = None) -> Self:
+        """The service for one procedure that changes names.  With the same 16 bytes it runs once, whoever calls it.
+
+        ``before_update`` is called before each attempt, and may raise an error to end the procedure.
+        """
         service = copy.copy(self)
-        service._receipt = (tag, now_ns)
+        service._receipt, service._before_update = (tag, now_ns), before_update
         return service
 
     async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
@@ -216,6 +220,8 @@ class Procedures:
         for obj in objects:
             if not is_valid(obj):
                 return Reply(nfsstat3.NFS3ERR_BADHANDLE)
+        if self._before_update is not None:
+            self._before_update()
         named = tuple([(obj, type_of(obj)) for obj in {*objects, *more}])
         if self._receipt is not None and method in receipts.METHODS:
             method, argument = receipts.ONCE + method, (self._receipt[0], argument)

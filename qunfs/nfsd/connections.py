@@ -18,6 +18,7 @@ from typing import Final
 import trio
 
 from qunfs.nfsd.admission import Admission, address_of
+from qunfs.nfsd.arrival import Arrival, Arrivals, Late
 from qunfs.nfsd.crowd import Crowd
 from qunfs.nfsd.records import DATA_BYTES_MAX, RecordDecoder, marked
 from qunfs.nfsd.room import Room
@@ -86,7 +87,8 @@ class _Connection:
     def __init__(self, sock: socket.socket, peer: Peer, source: _Source, admitted: bool, bounds: Bounds) -> None:
         self.socket, self.peer, self.source, self.admitted = sock, peer, source, admitted
         self.decoder = RecordDecoder()
-        self.records: deque[tuple[bytes, int]] = deque()
+        self.arrivals = Arrivals(sock)
+        self.records: deque[tuple[bytes, int, Arrival]] = deque()
         """Calls about to begin, and their room.  trio starts tasks in any order; an UNLOCK must follow its LOCK."""
         self.room = Room(bounds.buffered_bytes // 32, source.rooms[peer.is_privileged])
         self.slots = trio.Semaphore(bounds.calls_of_connection)
@@ -223,7 +225,7 @@ class Connections:
                 connection.slots.release()
                 return False
             await _acquire(self._running)
-            connection.records.append((record, room))
+            connection.records.append((record, room, connection.arrivals.last))
             room = 0
         finally:
             if room:
@@ -248,16 +250,17 @@ class Connections:
         return record
 
     def _receive(self, connection: _Connection, most: int) -> int:
-        data = connection.socket.recv(most)
+        data = connection.arrivals.receive(most)
         connection.decoder.feed(data)
         self._use(connection)
         return len(data)
 
     async def _answer(self, connection: _Connection) -> None:
-        record, room = connection.records.popleft()
+        record, room, arrival = connection.records.popleft()
+        peer, admitted = connection.peer, connection.admitted
         try:
             try:
-                reply = marked(await self._dispatcher.answer_untrusted(record, connection.peer, connection.admitted))
+                reply = marked(await self._dispatcher.answer_untrusted(record, peer, admitted, arrival))
             finally:
                 self._running.release()
             del record
@@ -265,7 +268,7 @@ class Connections:
                 connection.room.give(room - len(reply))
                 room = len(reply)
             await self._send(connection, memoryview(reply))
-        except (Garbage, _Stalled) as error:
+        except (Garbage, Late, _Stalled) as error:
             self._drop(connection, str(error))
         except (OSError, trio.ClosedResourceError):
             self._drop(connection)

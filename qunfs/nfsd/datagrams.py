@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from qunfs.nfsd.admission import Admission
+from qunfs.nfsd.arrival import Late
 from qunfs.nfsd.rpc import Address, Dispatcher
 from qunfs.nfsd.xdr import Garbage
 
@@ -22,7 +23,7 @@ async def serve_datagrams(
     admission = Admission(admits, users)
     while True:
         await trio.lowlevel.wait_readable(sock)
-        with contextlib.suppress(OSError, Garbage):
+        with contextlib.suppress(OSError, Garbage, Late):
             message, sender = sock.recvfrom(_DATAGRAM_BYTES_MAX)
             peer, refusal = admission.judge(sock, sender)
             sock.sendto(await dispatcher.answer_untrusted(message, peer, not refusal), sender)

@@ -13,11 +13,16 @@ from typing import Final
 
 import trio
 
+from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
+from qunfs.nfsd.arrival import NEVER_LATE, Arrival
+from qunfs.nfsd.bases import Bases, basis_of, begin_write, require_kept
 from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.turns import Turns
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
+from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.attribute_cache import AttributeCache
@@ -26,7 +31,7 @@ from qunfs.vfs.errors import GONE, StatusError, check
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.open_file import Basis, Handle, OpenFile
 from qunfs.vfs.replication import Replication
 
 REPORT_AFTER_S: Final = 2.0
@@ -51,9 +56,13 @@ class FileData:
         self._service = service
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         self._files = Files(contents, self._cache, gathering=gathering)
-        self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._change_verifier)
+        self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
+        self._bases = Bases(self._change_verifier)
+        self._setting = Turns()
+        """New writes wait for a SETATTR, whose guard a stream of them would never let hold."""
+        self._failures = 0
         self.verifier = os.urandom(VERIFIER_BYTES)
 
     def statvfs(self) -> os.statvfs_result:
@@ -79,28 +88,52 @@ class FileData:
             data = await self._layer.read(handle, offset, count) if count > 0 else b""
             return data, self._now(handle.file)
 
-    async def write(self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool) -> tuple[bool, wcc_data]:
-        """Change bytes; whether they have been made stable."""
+    async def write(
+        self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, arrival: Arrival = NEVER_LATE
+    ) -> tuple[bool, wcc_data]:
+        """Change bytes; whether they have been made stable.  Raises Late too."""
         if offset + len(data) > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
-        async with self._opened(who, obj, os.O_RDWR, _require_writable) as handle:
-            file = handle.file
-            before = file.known
 
-            def begin() -> None:
-                nonlocal before, stable
-                before = self._now(file)
-                stable = stable or (file not in self._unstable and len(self._unstable) >= UNSTABLE_FILES_MAX)
-                if data:
-                    self._keep_open(file)
+        def permit(who: Credentials, attributes: fattr3) -> None:
+            _require_writable(who, attributes)
+            arrival.require_recent()  # before an empty file is taken over
 
-            await self._layer.write(handle, offset, data, begin)
-            written, verifier = self._now(file), self.verifier
-            if stable:
-                await self._make_stable(file)
-                if verifier != self.verifier:  # a disk tells only one of those who sync that it has lost something
-                    raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
-            return stable, _wcc(before, written, self._now(file))
+        for _ in range(ATTEMPTS):
+            await self._setting.wait(obj)
+            async with self._opened(who, obj, os.O_RDWR, permit) as handle:
+                arrival.require_recent()
+                basis = basis_of(handle.file)
+                try:
+                    return await self._write(handle, basis, offset, data, stable)
+                except StatusError as error:
+                    if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                        raise
+        raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+
+    async def _write(
+        self, handle: Handle, basis: Basis | None, offset: int, data: bytes, stable: bool
+    ) -> tuple[bool, wcc_data]:
+        file = handle.file
+        before = file.known
+
+        def begin() -> None:
+            nonlocal before, stable
+            begin_write(file, basis)
+            before = self._now(file)
+            has_room = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
+            stable = stable or not has_room or self._bases.is_shared(file)
+            if data:
+                self._keep_open(file)
+
+        await self._layer.write(handle, offset, data, begin)
+        written, change, failures = self._now(file), file.changes, self._failures
+        if stable:
+            await self._make_stable(file)
+            require_kept(basis, change)
+            if failures != self._failures:  # a disk tells only one of those who sync that it has lost something
+                raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+        return stable, _wcc(before, written, self._now(file))
 
     async def commit(self, who: Credentials, obj: int) -> wcc_data:
         """Make all writes stable.  That needs no permission: they had it."""
@@ -109,33 +142,51 @@ class FileData:
             await self._make_stable(handle.file)
             return _wcc(before, before, self._now(handle.file))
 
-    async def setattr(self, who: Credentials, obj: int, new: sattr3, guard: int | None = None) -> wcc_data:
-        """SETATTR of any object.  Earlier writes are reported first, or they would overwrite its times later."""
-        with self._files.using(obj) as file:
-            if file.dirty:
-                await self._make_stable(file)
-            if new.size is None:
-                result = await self._service.setattr(who, obj, new, guard)
-                check(result.status)
-                wcc = result.obj_wcc
-                self._files.learn(wcc.after, self._cache.now())  # or a WRITE under way would show the old mode as newer
-            else:
-                await self._resize(who, file, new, guard)
-                wcc = wcc_data(None, file.known)
-            if new.atime is not None:
-                self._files.forget_atime(obj)
-            return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
+    async def setattr(
+        self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, arrival: Arrival = NEVER_LATE
+    ) -> wcc_data:
+        """SETATTR of any object.  Raises Late too."""
+        async with self._setting.taken(obj):
+            with self._files.using(obj) as file:
+                for _ in range(ATTEMPTS):
+                    try:
+                        wcc = await self._setattr(who, file, new, guard, arrival)
+                    except StatusError as error:
+                        if error.status is not nfsstat3.NFS3ERR_NOT_SYNC or guard is not None:
+                            raise
+                        continue
+                    if new.atime is not None:
+                        self._files.forget_atime(obj)
+                    return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
+        raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
-    async def _resize(self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None) -> None:
-        await self._layer.know(file, who)
+    async def _setattr(
+        self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None, arrival: Arrival
+    ) -> wcc_data:
+        """Earlier writes are reported first, or they would overwrite its times later.
+
+        A file's is always guarded, so that it cannot undo a later one however long it waits for the replicas.
+        """
+        if file.dirty:
+            await self._make_stable(file)
+        if new.size is not None or (guard is None and is_file(file.object)):
+            await self._layer.know(file, who)
+            guard = file.known.ctime if guard is None else guard
+        arrival.require_recent()
+        if new.size is None:
+            status, wcc = await self._service.setattr(who, file.object, new, guard)
+            check(status)
+            self._files.learn(wcc.after, self._cache.now())  # or a WRITE under way would show the old mode as newer
+            return wcc
         _require_writable(who, file.known)
-        if (new.size or 0) > FILE_BYTES_MAX:
+        if new.size > FILE_BYTES_MAX:
             raise StatusError(nfsstat3.NFS3ERR_FBIG)
         before = file.size, file.changes
         await self._layer.truncate(file, new, who, guard=guard)
         _require_present(file)
         if before != (file.size, file.changes):
             await self._make_stable(file)
+        return wcc_data(None, file.known)
 
     async def report_idle(self) -> None:
         """Until cancelled: tell the replicas of writes that no COMMIT follows."""
@@ -160,6 +211,7 @@ class FileData:
     async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
         handle = await self._layer.open(obj, flags, who, permit=partial(permit, who))
         try:
+            await self._bases.follow(handle.file)
             _require_present(handle.file)
             yield handle
         finally:
@@ -169,13 +221,19 @@ class FileData:
         return self._files.seen_here(file.known)
 
     async def _make_stable(self, file: OpenFile) -> None:
+        """Or drop what was written, if somebody else has changed the file."""
         try:
             await self._layer.sync(file)
         except EXPECTED as error:
-            if not (isinstance(error, StatusError) and error.status in GONE):
-                self._give_up(file)
+            status = error.status if isinstance(error, StatusError) else None
+            if status is nfsstat3.NFS3ERR_NOT_SYNC:
+                self._bases.drop(file)
+            elif status in GONE:
+                self._files.removed_elsewhere(file)
+            else:
+                self._fail()
+                self._let_go(file)
                 raise
-            self._files.removed_elsewhere(file)
         self._let_go(file)
         _require_present(file)
 
@@ -188,9 +246,9 @@ class FileData:
         if self._unstable.pop(file, None) is not None:
             self._files.unpin(file)
 
-    def _give_up(self, file: OpenFile) -> None:
+    def _fail(self) -> None:
+        self._failures += 1
         self._change_verifier()
-        self._let_go(file)
 
     def _change_verifier(self) -> None:
         self.verifier = os.urandom(VERIFIER_BYTES)

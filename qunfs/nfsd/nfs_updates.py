@@ -37,7 +37,7 @@ class Updates:
 
     def _once(self, call: RpcCall) -> MetadataService:
         """The service for a call whose arguments have not been read yet."""
-        return self._service.with_receipt(tag_of(call), WALL.now())
+        return self._service.with_receipt(tag_of(call), WALL.now(), call.arrival.require_recent)
 
     async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
         return await self._access.grant(call, handle, to_change=True)
@@ -48,7 +48,8 @@ class Updates:
         handle, new = read_handle(call.arguments), read_sattr(call.arguments)
         guard = read_time(call.arguments) if call.arguments.boolean() else None
         grant = await self._grant(call, handle)
-        return uint(_OK) + pack_wcc(await self._data.setattr(grant.credentials, grant.obj, new, guard), grant.fsid)
+        wcc = await self._data.setattr(grant.credentials, grant.obj, new, guard, call.arrival)
+        return uint(_OK) + pack_wcc(wcc, grant.fsid)
 
     async def write(self, call: RpcCall) -> bytes:
         reader = call.arguments
@@ -58,7 +59,8 @@ class Updates:
             raise Garbage("count and data differ")
         grant = await self._grant(call, handle)
         verifier = self._data.verifier  # from before, lest it vouch for a write that was lost meanwhile
-        stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, how is not stable_how.UNSTABLE)
+        stable = how is not stable_how.UNSTABLE
+        stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, stable, call.arrival)
         committed = stable_how.FILE_SYNC if stable else stable_how.UNSTABLE
         return uint(_OK) + pack_wcc(wcc, grant.fsid) + uints(count, committed) + verifier
 
@@ -79,7 +81,7 @@ class Updates:
         grant = await self._grant(call, handle)
         made = await service.create(grant.credentials, grant.obj, name, how, new._replace(size=None), verifier)
         if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
-            resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size))
+            resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size), None, call.arrival)
             made = made._replace(obj_attributes=resized.after)
         return self._made(grant, name, made)
 

@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv6Address
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from qunfs.nfsd.arrival import NEVER_LATE, Arrival, Late
 from qunfs.nfsd.xdr import Garbage, Reader, uints
 from qunfs.protocol.model.operation import Credentials
 
@@ -70,6 +71,7 @@ class RpcCall(NamedTuple):
     credentials: Credentials | None
     """As claimed; None for AUTH_NONE."""
     arguments: Reader
+    arrival: Arrival = NEVER_LATE
 
 
 Procedure = Callable[[RpcCall], Awaitable[bytes]]
@@ -110,8 +112,10 @@ class Dispatcher:
         except Garbage:
             return 0
 
-    async def answer_untrusted(self, record: bytes, peer: Peer, admitted: bool = True) -> bytes:
-        """The reply to a message.  Raises Garbage if that is no call at all."""
+    async def answer_untrusted(
+        self, record: bytes, peer: Peer, admitted: bool = True, arrival: Arrival | None = None
+    ) -> bytes:
+        """The reply to a message that arrived then, or now.  Raises Late, and Garbage if that is no call at all."""
         reader = Reader(record)
         xid = reader.uint()
         if reader.uint() != CALL:
@@ -125,7 +129,8 @@ class Dispatcher:
             return uints(xid, REPLY, _MSG_DENIED, _AUTH_ERROR, _AUTH_BADCRED)
         if procedure and not admitted:  # NULL tells nothing, and a client that is denied it may not say why
             return self._refusal(xid, number, version, procedure)
-        status, result = await self._run(number, version, RpcCall(peer, xid, procedure, machine, credentials, reader))
+        call = RpcCall(peer, xid, procedure, machine, credentials, reader, arrival or Arrival.now())
+        status, result = await self._run(number, version, call)
         return uints(xid, REPLY, _MSG_ACCEPTED, AUTH_NONE, 0, status) + result
 
     def _refusal(self, xid: int, number: int, version: int, procedure: int) -> bytes:
@@ -149,6 +154,8 @@ class Dispatcher:
             return accept_stat.SUCCESS, await procedure(call)
         except Garbage:
             return accept_stat.GARBAGE_ARGS, b""
+        except Late:
+            raise
         except Exception:  # a bug may cost one call, but not the server
             log.exception("procedure %d of program %d failed", call.procedure, number)
             return accept_stat.SYSTEM_ERR, b""

@@ -48,12 +48,24 @@ class LocalState:
 
 
 @dataclass(eq=False, slots=True)
+class Basis:
+    """The only version that an NFS server's writes may be committed over.  It follows that server's own commits."""
+
+    ctime: int
+    committed: int = 0
+    """The number of the last change before the uncommitted ones."""
+    is_dropped: bool = False
+    """Whether these were, because somebody else had changed the file."""
+
+
+@dataclass(eq=False, slots=True)
 class ReplicatedState:
     """Of contents in blocks."""
 
     draft: Draft
     root_ctime: int | None = None
     """The ctime at which the file had the draft's base; None until a root is known."""
+    basis: Basis | None = None
     rebases: int = 0
     """Counts the changes that the kernel has had no part in."""
     has_lost_writes: bool = False

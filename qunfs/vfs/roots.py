@@ -125,6 +125,11 @@ class Roots:
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
         """SETATTR with all that was written, and with ``new.size`` unless ``new.wrote``.  The lock is held."""
         size = None if new.wrote else new.size
+        basis = None if file.replicated is None else file.replicated.basis
+        if basis is not None and file.dirty:
+            if guard not in (None, basis.ctime):
+                raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
+            guard = basis.ctime
         whole: dict[int, bytes] = {}
         stored = self._files.now_ns()
         has_time_of_write = new.wrote and new.mtime == file.mtime
@@ -145,6 +150,8 @@ class Roots:
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             status, wcc = await self._service.commit(who, file.object, new, base, version.root, stored, guard)
             if status is nfsstat3.NFS3_OK and wcc.after is not None:
+                if basis is not None and guard == basis.ctime:
+                    basis.ctime = wcc.after.ctime
                 self._committed(file, version, wcc.after, asked)
                 await self._let_others_commit(file.object, self._files.cache.now() - asked)
                 return

@@ -65,10 +65,10 @@ class Disk:
 
 
 class Server:
-    def __init__(self, core, seed, folder, access, bounds):
+    def __init__(self, core, seed, folder, access, bounds, replication=None):
         self.core, self.folder, self._store = core, folder, ContentStore(folder)
         service = MetadataService(core, 6, Random(seed).getrandbits)
-        self.data = FileData(service, self._store)
+        self.data = FileData(service, self._store, replication=replication)
         whole = NfsServer(service, access, self.data, Credentials(0, 0), bounds)
         self.dispatcher, self.connections, self.serve = whole.dispatcher, whole.connections, whole.serve
 
@@ -84,6 +84,8 @@ class Site:
     def __init__(self, folder):
         self._folder, self.servers, self.disk = folder, [], Disk(folder)
         self.core = LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, WALL.now()))
+        self.replication = None
+        """For the servers that start from now on."""
         self.state = self.core.state
         self.state.now = WALL.now()
 
@@ -92,7 +94,7 @@ class Site:
         number = 10 + len(self.servers)
         access = Access(exports or exports_of(*lines or [OPEN]), key)
         core, folder = core or self.core.other_client(number), folder or self._folder / str(number)
-        self.servers.append(Server(core, number, folder, access, bounds))
+        self.servers.append(Server(core, number, folder, access, bounds, self.replication))
         return Caller(self.servers[-1])
 
     def restart(self, caller, *lines):

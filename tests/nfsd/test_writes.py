@@ -1,7 +1,9 @@
 """No write is lost without the client's being told to send it again (docs/internals/file-layer.md)."""
 
+import contextlib
 import errno
 import os
+from functools import partial
 from random import Random
 
 import pytest
@@ -9,6 +11,7 @@ import trio
 import trio.testing
 
 from qunfs.nfsd import file_data
+from qunfs.nfsd.arrival import Late
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.nfsd.caller import ok
 from tests.nfsd.in_process import nfs, site, together, top
@@ -270,6 +273,12 @@ def slowed(function, chance):
     return slow
 
 
+async def sent_until_answered(nfs, *call):
+    while True:
+        with contextlib.suppress(Late):
+            return await nfs.call(*call)
+
+
 def applied(data, name, arguments):
     if name == "write":
         offset, count, _, new = arguments
@@ -296,7 +305,7 @@ def any_call(chance):
 async def test_racing_calls_take_effect_in_some_order(site, nfs, top, file, reporting, autojump_clock, seed):
     chance, core, data = Random(seed), nfs.server.core, b""
     core.query, core.update = slowed(core.query, chance), slowed(core.update, chance)
-    call = slowed(nfs.call, chance)
+    call = slowed(partial(sent_until_answered, nfs), chance)
     for _ in range(20):
         calls = [any_call(chance) for _ in range(5)]
         results = await together(*[call(name, file, *arguments) for name, arguments in calls])

@@ -6,8 +6,6 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
-import trio
-
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant, require_any
@@ -18,6 +16,7 @@ from qunfs.nfsd.locks.table import Full, Origin, Owner
 from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
+from qunfs.nfsd.turns import Turns
 from qunfs.nfsd.xdr import opaque, uint, uints
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.vfs.errors import StatusError, check
@@ -40,7 +39,8 @@ class LockPrograms:
 
     def __init__(self, service: MetadataService, access: Access, manager: LockManager) -> None:
         self._service, self._access, self._manager, self._table = service, access, manager, manager.table
-        self._turns: dict[Owner, trio.StrictFIFOLock] = {}
+        self._turns = Turns()
+        """The UNLOCK for a killed process must not overtake its LOCK, which may be waiting for the replicas."""
         nlm: dict[int, Procedure] = {
             nlm4_proc.TEST: partial(_answer, self._test),
             nlm4_proc.LOCK: partial(_answer, self._lock),
@@ -83,7 +83,7 @@ class LockPrograms:
 
     async def _cancel(self, call: RpcCall) -> bytes:
         _blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
-        async with self._turn(asked.owner):
+        async with self._turns.taken(asked.owner):
             grant = await self._access.grant(call, asked.file)
             waiter = self._table.waiter_for(asked.on(grant.obj, exclusive))
             if waiter is None:  # it may just have been granted; this makes Linux unlock it
@@ -94,7 +94,7 @@ class LockPrograms:
     async def _unlock(self, call: RpcCall) -> bytes:
         """The replicas are not asked: the file may be gone, or have another mode."""
         asked = wire.read_lock(call)
-        async with self._turn(asked.owner):
+        async with self._turns.taken(asked.owner):
             grant = await self._access.grant(call, asked.file)
             self._table.unlock(asked.on(grant.obj, exclusive=False))
             return uint(nlm4_stats.GRANTED)
@@ -115,7 +115,7 @@ class LockPrograms:
 
     async def _unshare(self, call: RpcCall) -> bytes:
         file, owner, *_ = _read_share(call)
-        async with self._turn(owner):
+        async with self._turns.taken(owner):
             self._manager.shares.unshare((await self._access.grant(call, file)).obj, owner)
             return uint(nlm4_stats.GRANTED)
 
@@ -148,19 +148,8 @@ class LockPrograms:
     @contextlib.asynccontextmanager
     async def _request(self, owner: Owner, state: int = 0) -> AsyncIterator[Request]:
         with self._manager.request(owner.host, state) as request:
-            async with self._turn(owner):
+            async with self._turns.taken(owner):
                 yield request
-
-    @contextlib.asynccontextmanager
-    async def _turn(self, owner: Owner) -> AsyncIterator[None]:
-        """The UNLOCK for a killed process must not overtake its LOCK, which may be waiting for the replicas."""
-        turn = self._turns.setdefault(owner, trio.StrictFIFOLock())
-        try:
-            async with turn:
-                yield
-        finally:
-            if not turn.locked():
-                self._turns.pop(owner, None)
 
 
 async def _answer(procedure: Procedure, call: RpcCall, tail: bytes = b"") -> bytes:
