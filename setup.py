@@ -11,8 +11,10 @@ from tempfile import TemporaryDirectory
 from setuptools import Command, setup
 from setuptools.command.bdist_wheel import bdist_wheel
 from setuptools.command.build import build
+from setuptools.command.editable_wheel import editable_wheel
 
 NATIVE = runpy.run_path("qunfs/native.py")
+HOOKS = runpy.run_path("qunfs/fuse_client/hooks_library.py")
 FINDER = "_qunfs_old_packages"
 
 
@@ -27,8 +29,32 @@ class Wheel(bdist_wheel):
         else:
             digest = NATIVE["digest"]()
             shutil.copytree(NATIVE["BUILDS"] / digest, root / NATIVE["IN_WHEEL"] / digest)
-            self.root_is_pure = False
-            self.distribution.has_ext_modules = lambda: True
+            self.has_compiled_code()
+        if build_hooks(root / "qunfs" / "fuse_client"):
+            self.has_compiled_code()
+        super().run()
+
+    def has_compiled_code(self) -> None:
+        self.root_is_pure = False
+        self.distribution.has_ext_modules = lambda: True
+
+
+def build_hooks(folder: Path) -> bool:
+    """Whether the library that mounts need could be made.  Servers and the library for programs do without."""
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        HOOKS["build"](folder)
+    except OSError as error:
+        print(f"qunfs: this build cannot mount ({error}); install gcc, pkg-config and libfuse3-dev", file=sys.stderr)
+        return False
+    return True
+
+
+class EditableWheel(editable_wheel):
+    """Compiles in the checkout, where whoever mounts may not be allowed to write."""
+
+    def run(self) -> None:
+        build_hooks(Path("qunfs/fuse_client"))
         super().run()
 
 
@@ -58,6 +84,6 @@ build.sub_commands.append(("build_old_packages", None))
 
 with TemporaryDirectory() as scratch:  # in build/lib, files that are long gone would get into the next wheel
     setup(
-        cmdclass={"bdist_wheel": Wheel, "build_old_packages": OldPackages},
+        cmdclass={"bdist_wheel": Wheel, "editable_wheel": EditableWheel, "build_old_packages": OldPackages},
         options={"build": {"build_base": scratch}},
     )

@@ -154,6 +154,7 @@ MOVED: Final = {
     "qunfs.fuse_client.replication": "qunfs.vfs.replication",
     "qunfs.fuse_client.roots": "qunfs.vfs.roots",
     "qunfs.fuse_client.turns": "qunfs.vfs.cheap_lock",
+    "qunfs.fuse_client.xattr_flags": "qunfs.compat.old_xattr_flags",
     "qunfs.garbage": "qunfs.base.garbage_collection",
     "qunfs.garbage_collection": "qunfs.base.garbage_collection",
     "qunfs.mounts": "qunfs.host.mounts",

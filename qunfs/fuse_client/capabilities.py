@@ -109,7 +109,7 @@ _MODE_NEEDED: Final = {
     "readdir": READ,
     "_getxattr": READ,
     "listxattr": READ,
-    "setxattr": WRITE,
+    "_setxattr": WRITE,
     "removexattr": WRITE,
     "create": WRITE | SEARCH,
     "mknod": WRITE | SEARCH,

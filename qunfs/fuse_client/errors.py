@@ -77,7 +77,7 @@ def handler(body: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[
     async def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
         try:
             if args and isinstance(args[-1], pyfuse3.RequestContext):
-                with interruptible(args[-1].pid):
+                with interruptible(args[-1].pid, True):
                     try:
                         return await body(*args, **kwargs)
                     except StatusError as error:

@@ -1,8 +1,9 @@
 """Requests that stop waiting: with EINTR when their program is killed, on a soft mount with EIO when time is up.
 
-The kernel says which requests are interrupted, but libfuse keeps that to itself as pyfuse3 uses it.  So whoever has
-been waiting for a while is looked at in /proc.  As with NFS, only what ends a program counts: programs do not expect
-that other signals interrupt calls on files.
+As with NFS, only what ends a program counts: programs do not expect that other signals interrupt calls on files.  The
+kernel interrupts a request once, at the first signal, and does not say which it is.  So from then on the thread is
+looked at in /proc.  Reads, writes and flushes are looked at in any case: the kernel interrupts none that it makes in
+the background, and may not interrupt those of a program that is ending.
 """
 
 import errno
@@ -10,13 +11,17 @@ import logging
 import math
 import os
 import signal
-from collections.abc import Callable
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Final
 
 import trio
 
+from qunfs.base.recent import remember
+from qunfs.fuse_client.hooks import current
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 
@@ -60,6 +65,30 @@ _GONE: Final = (b"Z", b"X")
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
 """Those under way that are interruptible, by the task that handles each."""
 
+_signalled: Final[OrderedDict[int, None]] = OrderedDict()
+"""Threads of which a request has been interrupted."""
+
+_listening: Final[dict[int, trio.Event]] = {}
+"""By the serial numbers of their requests."""
+
+
+def interrupted(serial: int, thread: int) -> None:
+    """The kernel says that the thread of a request has a signal."""
+    remember(_signalled, thread, None)
+    if serial in _listening:
+        _listening[serial].set()
+
+
+@contextmanager
+def any_signal_sets(event: trio.Event) -> Iterator[None]:
+    """For the current request, if programs expect that any signal ends its wait."""
+    serial = current.serial
+    _listening[serial] = event
+    try:
+        yield
+    finally:
+        del _listening[serial]
+
 
 def requester() -> int:
     """The thread that the current task works for; 0 if the kernel has named none."""
@@ -70,10 +99,12 @@ def requester() -> int:
 class interruptible:
     """For ``with``: what this task does now is for a thread, and may be given up when that is killed or time is up."""
 
-    __slots__ = ("_task", "is_overdue", "thread")
+    __slots__ = ("_task", "is_overdue", "kernel_tells", "thread")
 
-    def __init__(self, thread: int) -> None:
+    def __init__(self, thread: int, kernel_tells: bool = False) -> None:
+        """``kernel_tells``: whether the kernel is sure to interrupt the request at a signal."""
         self.thread = thread
+        self.kernel_tells = kernel_tells
         self.is_overdue = False
         self._task = trio.lowlevel.current_task()
 
@@ -138,7 +169,8 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
             if request not in first_seen:
                 continue
             request.is_overdue = now - first_seen[request] >= patience
-            if request.is_overdue or is_dying(request.thread):
+            may_be_dying = request.thread in _signalled or not request.kernel_tells
+            if request.is_overdue or (may_be_dying and is_dying(request.thread)):
                 was_waiting = give_up(task) or cheap_lock.give_up(task)
                 if was_waiting and not request.is_overdue:
                     log.info("a request of thread %d is given up: a signal ends it", request.thread)

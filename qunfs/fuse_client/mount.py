@@ -20,7 +20,7 @@ import trio
 
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
-from qunfs.fuse_client import interrupts
+from qunfs.fuse_client import hooks, interrupts
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.host import mounts
 from qunfs.host.fuse_checks import DEVICE, require_fusermount
@@ -45,6 +45,9 @@ FINISH_S: Final = 2.0
 
 FINAL_REPORT_S: Final = 5.0
 """How long sizes of files that are still open may take to be reported at the end; the next mount reports the rest."""
+
+_TASKS_MAX: Final = 1 << 22
+"""As many as Linux has threads: however many requests wait, one more task must read interrupts and unlocks."""
 
 _one_session: Final = threading.Lock()  # pyfuse3 keeps its session in global variables
 
@@ -182,7 +185,7 @@ class _Session:
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
                     nursery.start_soon(interrupts.watch, self._give_up, options.patience)
                     nursery.start_soon(self._announce, on_ready)
-                    await pyfuse3.main()
+                    await pyfuse3.main(max_tasks=_TASKS_MAX)
                 self._ended.set()
                 nursery.cancel_scope.cancel()
         finally:
@@ -192,6 +195,7 @@ class _Session:
 
     def _mount(self, options: MountOptions) -> int:
         """Mount, and find the descriptor of the kernel's device."""
+        hooks.install(interrupts.interrupted, locks=self._operations.locks is not None)
         before = _device_descriptors()
         with _StderrCapture() as said:
             try:
@@ -207,9 +211,13 @@ class _Session:
                     reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
             raise LocalError(f"{self._mountpoint}: cannot be mounted: {reason}")
         fresh = _device_descriptors() - before
-        if len(fresh) != 1:
+        try:
+            hooks.require_installed()
+            if len(fresh) != 1:
+                raise LocalError(f"{DEVICE}: {len(fresh)} descriptors after mounting {self._mountpoint}; expected one")
+        except LocalError:
             pyfuse3.close()
-            raise LocalError(f"{DEVICE}: {len(fresh)} descriptors after mounting {self._mountpoint}; expected one")
+            raise
         return fresh.pop()
 
     async def _announce(self, on_ready: Callable[[], None]) -> None:

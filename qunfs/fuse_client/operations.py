@@ -10,7 +10,7 @@ The handlers pass the work on:
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
-request by the name of its handler, ``_lookup`` and ``_getxattr`` included.
+request by the name of its handler, those with an underscore included.
 """
 
 import errno
@@ -22,15 +22,17 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client import xattr_flags
+from qunfs.fuse_client import lock_requests
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.errors import handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.hooks import Kind, current
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.lock_requests import LockHandler
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
@@ -83,6 +85,8 @@ class QunfsOperations(pyfuse3.Operations):
         self._numbers = count(1)
         self.started: Final = trio.Event()
         """Set when the kernel has begun to talk to the file system."""
+        self.locks: LockHandler | None = None
+        """Without one the kernel keeps locks to itself."""
 
         self._credentials = credentials = CredentialCache()
         self._capabilities = Capabilities(service)
@@ -328,9 +332,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
-        handle = self._handles[fh]
-        with interruptible(handle.thread):
-            await self._layer.fsync(handle)
+        with interruptible(current.thread, True):
+            await self._layer.fsync(self._handles[fh])
 
     @handler
     async def release(self, fh: int) -> None:
@@ -354,7 +357,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def fsyncdir(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - names are sent either way
-        with interruptible(self._listings[fh].thread):
+        with interruptible(current.thread, True):
             await self._gathering.sync()
 
     @prompt_handler
@@ -364,17 +367,21 @@ class QunfsOperations(pyfuse3.Operations):
     # --- extended attributes ------------------------------------------------------------------------------------------
 
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        if not name:
+            return await self._other_request(inode, ctx)
         require_served(name)
-        with xattr_flags.noticing(ctx):
-            return await self._getxattr(inode, name, ctx)
+        return await self._getxattr(inode, name, ctx)
 
     @handler
     async def _getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         return await self._xattrs.getxattr(inode, name, ctx)
 
-    @handler
     async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._xattrs.setxattr(inode, name, value, ctx)
+        await self._setxattr(inode, name, value, current.flags, ctx)
+
+    @handler
+    async def _setxattr(self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext) -> None:
+        await self._xattrs.setxattr(inode, name, value, flags, ctx)
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
@@ -383,3 +390,17 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         await self._xattrs.removexattr(inode, name, ctx)
+
+    # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
+
+    async def _other_request(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        if current.kind in (Kind.GETLK, Kind.SETLK, Kind.FLOCK):
+            return await self._lock(ctx, inode)
+        raise pyfuse3.FUSEError(errno.ENOSYS)
+
+    @handler
+    async def _lock(self, ctx: pyfuse3.RequestContext, inode: int) -> bytes:
+        """The context is not last, so a refusal is not tried again: by then :data:`current` is another request's."""
+        assert self.locks is not None
+        with interruptible(ctx.pid, True):
+            return await lock_requests.answer(self.locks, inode, ctx)

@@ -6,7 +6,6 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client import xattr_flags
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.nfs.service import MetadataService
@@ -39,13 +38,11 @@ class ExtendedAttributes:
         self._files.check(result.status, inode)
         return result.value
 
-    async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> None:
+    async def setxattr(self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext) -> None:
         require_served(name)
         asked = self._cache.now()
         with self._caches.changing(objects=(inode,)):
-            result = await self._service.setxattr(
-                self._credentials.of(ctx), inode, name, value, xattr_flags.flag_of(ctx)
-            )
+            result = await self._service.setxattr(self._credentials.of(ctx), inode, name, value, flags)
         self._files.check(result.status, inode)
         self._caches.attributes_changed(inode, result.obj_wcc, asked)
 

@@ -34,9 +34,9 @@ def git(folder: Path, *words: str | Path) -> str:
 
 
 def build(kind: str, source: Path, out: Path, **environment: str) -> tuple[Path, str]:
-    """Call the backend as pip does, on a machine without a compiler: what it made, and what it said."""
+    """Call the backend as pip does, by default on a machine without a compiler: what it made, and what it said."""
     hook = f"import build_backend; build_backend.build_{kind}({str(out)!r})"
-    said = run(sys.executable, "-c", hook, cwd=source, PYTHONPATH="scripts", CC="/no/compiler", **environment)
+    said = run(sys.executable, "-c", hook, cwd=source, PYTHONPATH="scripts", **{"CC": "/no/compiler", **environment})
     (made,) = out.iterdir()
     return made, said
 

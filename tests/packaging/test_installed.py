@@ -13,6 +13,7 @@ import pytest
 
 from qunfs import native
 from qunfs.bench.system import temporary_directory
+from qunfs.fuse_client import hooks_library
 from tests.packaging.environments import Environment, build, git, run
 from tests.support.namespaces import with_own_mounts
 
@@ -41,9 +42,9 @@ def place() -> Iterator[Path]:
 def source(place: Path) -> Path:
     """The sdist, unpacked."""
     checkout = place / "checkout"
-    being_written = shutil.ignore_patterns("*.pyc.*")  # by the processes of other tests
+    made = shutil.ignore_patterns("*.pyc.*", "hooks-*")  # by the processes of other tests
     for folder in ("qunfs", "scripts", "server", "bench", "fuse_client"):
-        shutil.copytree(native.ROOT / folder, checkout / folder, ignore=being_written)
+        shutil.copytree(native.ROOT / folder, checkout / folder, ignore=made)
     for file in filter(Path.is_file, native.ROOT.iterdir()):
         shutil.copy(file, checkout)
     (checkout / "qunfs/deploy/new").mkdir(parents=True)
@@ -57,7 +58,7 @@ def source(place: Path) -> Path:
 def wheel(place: Path, source: Path) -> Path:
     """With this checkout's compiled code, if that is current."""
     (source / "build").symlink_to(native.BUILDS.parent)
-    made, _ = build("wheel", source, place / "wheel")
+    made, _ = build("wheel", source, place / "wheel", CC="gcc", QUNFS_PURE="" if BUILT else "1")
     (source / "build").unlink()
     return made
 
@@ -91,6 +92,7 @@ def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: 
     checkout, names = place / "checkout", names_in(wheel)
     files = [file for file in (checkout / "qunfs").rglob("*") if file.is_file() and file.parent.name != "__pycache__"]
     assert {str(file.relative_to(checkout)) for file in files} - names == set()
+    assert f"qunfs/fuse_client/{hooks_library.file_name()}" in names
     tops = {Path(name.partition("/")[0]).stem for name in names}
     assert tops == {"qunfs", "_qunfs_old_packages", RELEASE}
 
@@ -114,10 +116,11 @@ def test_without_a_compiler_the_wheel_is_pure_and_says_so(source: Path, wheel: P
     pure, said = build("wheel", source, tmp_path)
     assert pure.name.endswith("-py3-none-any.whl")
     assert "install a C compiler" in said
+    assert "this build cannot mount" in said
     assert names_in(pure) == {name for name in names_in(wheel) if not name.endswith(".so")}
 
 
-def test_an_editable_install_compiles_nothing_and_knows_the_old_names(source: Path, tmp_path: Path) -> None:
+def test_an_editable_install_leaves_mypyc_out_and_knows_the_old_names(source: Path, tmp_path: Path) -> None:
     editable, said = build("editable", source, tmp_path / "wheel")
     assert "build-native:" not in said
     made = Environment(tmp_path / "v")

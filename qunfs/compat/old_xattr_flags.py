@@ -1,10 +1,6 @@
-"""XATTR_CREATE and XATTR_REPLACE, of which pyfuse3 tells its file system nothing.
+"""The releases' guess at XATTR_CREATE and XATTR_REPLACE, from the GETXATTR that pyfuse3 makes first.
 
-It asks for the attribute first (``fuse_setxattr_async`` in its ``handlers.pxi``), refuses by what it is told, and then
-sets the attribute without a word of the flag; between the two another mount may come.  But both calls get one context
-object, as no other two do.  So a SETXATTR whose context has just been seen at a GETXATTR has a flag, and the answer of
-that GETXATTR tells which: an attribute that is there can only be replaced, one that is not only be created.  With the
-flag the replicas decide.
+Nothing in this project uses it.
 """
 
 import errno

@@ -1,0 +1,59 @@
+"""``tests.fuse.served`` with handlers that write a line about what the hooks tell them.
+
+Byte 7 and all behind 100 are locked for ever, and so is every file for an exclusive flock.
+"""
+
+import errno
+import fcntl
+import json
+import os
+import sys
+
+import pyfuse3
+
+from qunfs.fuse_client import mount
+from qunfs.fuse_client.hooks import current
+from qunfs.fuse_client.lock_requests import END, Conflict
+from qunfs.fuse_client.operations import QunfsOperations
+from tests.fuse.served import main
+
+
+def note(*what) -> None:
+    print(json.dumps(what), flush=True)
+
+
+class Locks:
+    async def getlk(self, request):
+        return {7: Conflict(fcntl.F_WRLCK, 7, 8, 0), 100: Conflict(fcntl.F_RDLCK, 100, END, 1)}.get(request.start)
+
+    async def setlk(self, request):
+        note("lock", request.is_flock, request.kind, request.start, request.end, request.pid, request.owner)
+        if request.start == 7 or (request.is_flock and request.kind == fcntl.F_WRLCK):
+            if request.waits:
+                await request.interrupted.wait()
+            raise pyfuse3.FUSEError(errno.EINTR if request.waits else errno.EAGAIN)
+
+
+class Noting(QunfsOperations):
+    def write(self, fh, off, buf):
+        note("write", bool(current.flags & os.O_APPEND), bool(current.mapped), current.thread)
+        return super().write(fh, off, buf)
+
+    def flush(self, fh):
+        note("flush", current.owner, current.thread)
+        return super().flush(fh)
+
+    def release(self, fh):
+        note("release", current.unlocks and current.owner)
+        return super().release(fh)
+
+
+def noting(*args, **kwargs):
+    operations = Noting(*args, **kwargs)
+    operations.locks = Locks()
+    return operations
+
+
+if __name__ == "__main__":
+    mount.QunfsOperations = noting
+    sys.exit(main())
