@@ -1,14 +1,22 @@
-"""Plain blocks by name: the latest in memory, more in a file.  A name never changes its meaning, so nothing expires."""
+"""Plain blocks by name: the latest in memory, more in a file.  A name never changes its meaning, so nothing expires.
+
+What comes from the file is checked against sums in memory: a wrong byte would be committed under a good name.
+"""
 
 import contextlib
+import logging
 import os
 import tempfile
 from collections import OrderedDict
 from pathlib import Path
 from typing import IO, Final
 
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from qunfs.base.recent import remember
 from qunfs.blocks.names import BLOCK_BYTES
+
+log = logging.getLogger(__name__)
 
 MEMORY_BYTES: Final = 32 * 1024 * 1024
 DISK_BYTES: Final = 1024 * 1024 * 1024
@@ -18,6 +26,18 @@ _CHARGED_MIN: Final = 4096
 PLACES_MIN: Final = 16_384
 _BYTES_PER_PLACE: Final = 64 * 1024
 """A larger file has more places.  They take memory, and nobody says which blocks are of removed files."""
+_SUMMED_BYTES: Final = 16 * 1024
+"""So much has one checksum, and is the least that is read."""
+_SUM_BYTES: Final = 8
+_GMAC: Final = AESGCM(os.urandom(16))
+"""Three times as fast as zlib's CRC.  Its tags never leave the process, so one nonce will do."""
+_NONCE: Final = bytes(12)
+
+
+def _sums(data: bytes) -> bytes:
+    view = memoryview(data)
+    starts = range(0, len(data), _SUMMED_BYTES)
+    return b"".join([_GMAC.encrypt(_NONCE, b"", view[at : at + _SUMMED_BYTES])[:_SUM_BYTES] for at in starts])
 
 
 def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
@@ -30,8 +50,8 @@ class Ring:
 
     def __init__(self, file: IO[bytes], capacity: int) -> None:
         self._file, self._capacity = file, capacity
-        self._places: OrderedDict[bytes, tuple[int, int]] = OrderedDict()
-        """Start and length, oldest first.  Starts count on from round to round."""
+        self._places: OrderedDict[bytes, tuple[int, int, bytes]] = OrderedDict()
+        """Start, length and checksums, oldest first.  Starts count on from round to round."""
         self._head = 0
 
     def __contains__(self, name: bytes) -> bool:
@@ -40,8 +60,8 @@ class Ring:
     def get(self, name: bytes) -> bytes | None:
         if name not in self._places:
             return None
-        start, length = self._places[name]
-        plain = self._read(name, start, length)
+        start, length, _ = self._places[name]
+        plain = self._read(name, 0, length)
         if plain is not None and self._is_due(start):
             del self._places[name]
             self.add(name, plain)
@@ -51,17 +71,21 @@ class Ring:
         """None also for a block that has to move ahead."""
         if name not in self._places:
             return None
-        start, length = self._places[name]
-        return None if self._is_due(start) else self._read(name, start + begin, max(0, min(end, length) - begin))
+        return None if self._is_due(self._places[name][0]) else self._read(name, begin, end)
 
     def _is_due(self, start: int) -> bool:
         return self._head - start > self._capacity * 3 // 4
 
-    def _read(self, name: bytes, start: int, length: int) -> bytes | None:
+    def _read(self, name: bytes, begin: int, end: int) -> bytes | None:
+        start, length, sums = self._places[name]
+        first, last = begin // _SUMMED_BYTES, -(-end // _SUMMED_BYTES)
+        at = first * _SUMMED_BYTES
+        count = max(0, min(last * _SUMMED_BYTES, length) - at)
         with contextlib.suppress(OSError):
-            plain = os.pread(self._file.fileno(), length, start % self._capacity)
-            if len(plain) == length:
-                return plain
+            plain = os.pread(self._file.fileno(), count, start % self._capacity + at)
+            if _sums(plain) == sums[first * _SUM_BYTES : last * _SUM_BYTES]:
+                return plain[begin - at : end - at]
+            log.warning("the disk of the contents folder has changed a cached block, which is fetched again: check it")
         del self._places[name]
         return None
 
@@ -80,7 +104,7 @@ class Ring:
             self._places.popitem(last=False)
         with contextlib.suppress(OSError):  # a full disk costs speed and nothing else
             if os.pwrite(self._file.fileno(), plain, start % self._capacity) == len(plain):
-                self._places[name] = (start, len(plain))
+                self._places[name] = (start, len(plain), _sums(plain))
 
     def _keep_to_share(self) -> None:
         """While the file grows: the disk may have filled since, and what is left may be a replica's reserve."""

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.blocks.cache import BlockCache
+from qunfs.blocks.cache import BlockCache, Ring
 from qunfs.blocks.draft import Draft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.sealing import Damaged, Seal
@@ -96,3 +96,31 @@ def test_the_cache_is_bounded_keeps_what_is_used_and_never_mixes_up(tmp_path):
     assert 100_000 < sum(len(plain[name]) for name in plain if name in cache) <= 200_000
     cache.close()
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("at", [0, 16383, 16384, 99_999])
+@pytest.mark.parametrize("damage", ["flipped", "cut"])
+def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage):
+    plain = random.Random(4).randbytes(100_000)
+    for read in (lambda: ring.get(b"name"), lambda: ring.part(b"name", at, at + 1)):
+        with (tmp_path / "ring").open("w+b", buffering=0) as file:
+            ring = Ring(file, 1 << 20)
+            ring.add(b"name", plain)
+            assert read() in (plain, plain[at : at + 1])
+            if damage == "cut":
+                file.truncate(at)
+            else:
+                os.pwrite(file.fileno(), bytes([plain[at] ^ 1]), at)
+            assert read() is None
+            assert b"name" not in ring, "it can be fetched again"
+
+
+async def test_what_the_disk_has_changed_in_the_cache_is_not_committed(tmp_path, blocks):
+    cache, plain = BlockCache(tmp_path, 1 << 20, 0), random.Random(5).randbytes(BLOCK_BYTES)
+    draft, other = Draft(Vault(blocks, SEAL, cache)), Draft(Vault(blocks, SEAL))
+    draft.write(0, plain)
+    draft.begin_at(await draft.store())
+    os.pwrite(cache._ring._file.fileno(), b"rotten", 100)
+    other.begin_at(await draft.store(200_000))
+    cache.close()
+    assert await other.read(0, BLOCK_BYTES) == plain[:200_000]
