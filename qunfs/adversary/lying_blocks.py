@@ -17,7 +17,7 @@ from qunfs.block_server import process
 from qunfs.block_server.answering import Answer, Answerer
 from qunfs.block_server.store import BlockStore
 from qunfs.block_server.supervisor import block_pid
-from qunfs.blocks.messages import GET, PUT, Request, Status
+from qunfs.blocks.messages import GET, PUT, Left, Request, Status
 from qunfs.cluster import Client, Cluster, load
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -50,6 +50,10 @@ class Liar(Answerer):
             return Status.OK if self._kind == "none" else Status.FULL, b""
         honest = super().answer(client, request)
         return self._served(honest) if honest is not None and request.kind == GET else honest
+
+    def left(self, client: Client, disk_bytes: int) -> Left:
+        """What it tells of its space."""
+        return super().left(client, 0 if self._kind == "full" else disk_bytes)
 
     def _served(self, honest: Answer) -> Answer:
         old, self._last = self._last, honest[1]

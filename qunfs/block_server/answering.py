@@ -6,9 +6,9 @@ from typing import Final
 
 from qunfs.block_server.store import BlockStore, log
 from qunfs.blocks import messages
-from qunfs.blocks.messages import GET, PUT, Request, Status, Verb
+from qunfs.blocks.messages import GET, MORE, PUT, Left, Request, Status, Verb
 from qunfs.blocks.placing import share_of
-from qunfs.cluster.model import Client, is_keeper
+from qunfs.cluster.model import Client, Cluster, is_keeper
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
@@ -51,9 +51,21 @@ class Answerer:
             return _failure(error)
         return Status.OK
 
+    def left(self, client: Client, disk_bytes: int) -> Left:
+        """What a client can still put, if so much of the disk can be had."""
+        return self.store.left(client.index, disk_bytes)
+
+    def follow(self, cluster: Cluster) -> None:
+        """Go by the limits in a cluster.toml."""
+        self.store.reserve_bytes = cluster.reserve_bytes
+        self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
+
+    def _share(self, client: Client) -> int | None:
+        return None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
+
     def _put(self, client: Client, request: Request) -> Status:
-        quota = None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
-        status = self.store.put(request.names[0], request.block, client.index, quota)
+        draw = request.detail & ~MORE
+        status = self.store.put(request.names[0], request.block, client.index, self._share(client), draw)
         if status is not Status.OK:
             log.warning("a block of client %s is refused: %s", client.name, status.name.lower().replace("_", " "))
         return status

@@ -73,6 +73,11 @@ class Index:
         """Each client with its blocks and its bytes on the disk."""
         return self._db.execute("SELECT * FROM owners WHERE blocks").fetchall()
 
+    def condemned(self) -> list[tuple[int, int]]:
+        """Each client with the bytes of its condemned blocks on the disk.  It reads the whole table."""
+        query = f"SELECT owner, sum({_FOOTPRINT.format('blocks')}) FROM blocks WHERE condemned_ns GROUP BY owner"  # noqa: S608
+        return self._db.execute(query).fetchall()
+
     def is_empty(self, segment: int) -> bool:
         """Whether no block is left in a segment."""
         return self._db.execute("SELECT 1 FROM segments WHERE segment = ? AND blocks", (segment,)).fetchone() is None

@@ -11,12 +11,14 @@ import contextlib
 import math
 import time
 from collections import Counter, deque
+from collections.abc import Collection
 from typing import Any, Final
 
 from qunfs.block_server.answering import Answerer
+from qunfs.block_server.notices import Watch
 from qunfs.block_server.store import log
 from qunfs.blocks import messages
-from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, Status
+from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
 from qunfs.cluster import Cluster
 from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, Watcher
@@ -45,6 +47,8 @@ class BlockService:
         self._unsynced: list[tuple[Connection, Status]] = []
         self._sync_at = math.inf
         self._served: Counter[int] = Counter()
+        self._watches: dict[Connection, Watch] = {}
+        self._tell_at = 0.0
         self._watcher = Watcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
@@ -70,6 +74,8 @@ class BlockService:
             self._pause(connection, connection in self._waiting)
         if len(self._unsynced) >= _GROUP_MAX or time.monotonic() >= self._sync_at:
             self._acknowledge()
+        elif time.monotonic() >= self._tell_at:  # others use the disk too
+            self._tell_all()
 
     def figures(self) -> dict[str, Any]:
         """For the metrics of its replica."""
@@ -94,6 +100,7 @@ class BlockService:
         """What was asked there is moot."""
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._waiting.pop(connection, None)
+        self._watches.pop(connection, None)
         self._paused.discard(connection)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:
@@ -127,15 +134,31 @@ class BlockService:
         if request.kind == PUT:
             self._unsynced.append((connection, status))
             self._sync_at = min(self._sync_at, now + _GROUP_S if request.detail == MORE else now)
-        else:
-            connection.send_now(bytes((request.kind, status)), body)
+            return
+        if request.kind == QUESTION and (request.detail, request.time_ns, status) == (Verb.USAGE, WATCH, Status.OK):
+            self._watches[connection] = watch = Watch(connection)
+            self._tell([watch])
+        connection.send_now(bytes((request.kind, status)), body)
 
     def _acknowledge(self) -> None:
         committed = self._answerer.commit()
+        self._tell_all()  # first: when a put has used the space up, others know before it returns
         for connection, status in self._unsynced:
             connection.send(bytes((PUT, committed if status is Status.OK else status)))
         self.reactor.flush()
         self._unsynced, self._sync_at = [], math.inf
+
+    def _tell_all(self) -> None:
+        self._tell_at = time.monotonic() + LOOK_S
+        self._tell(self._watches.values())
+
+    def _tell(self, watches: Collection[Watch]) -> None:
+        with contextlib.suppress(OSError):  # puts say what is wrong with the disk
+            disk_bytes = self._answerer.store.free() // self._sharing if watches else 0
+            for watch in list(watches):
+                if not watch.connection.closed:
+                    watch.tell(self._answerer.left(self._clients[watch.connection.peer.index], disk_bytes))
+        self.reactor.flush()
 
     def _pause(self, connection: Connection, paused: bool) -> None:
         if paused != (connection in self._paused):
@@ -160,4 +183,7 @@ class BlockService:
     def _use(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._clients = {client.index: client for client in cluster.clients}
-        self._answerer.store.reserve_bytes = cluster.reserve_bytes
+        self._answerer.follow(cluster)
+        self._sharing = sum(other.host == cluster.servers[self._server].host for other in cluster.servers)
+        """Servers of one host are taken to share a disk."""
+        self._tell_at = 0.0

@@ -18,7 +18,7 @@ from typing import Final
 from qunfs.base.paths import sync_directory
 from qunfs.block_server.index import Entry, Index
 from qunfs.block_server.log import SEGMENT_BYTES, Log, Record, footprint
-from qunfs.blocks.messages import Listed, Status, Usage
+from qunfs.blocks.messages import Draw, Left, Listed, Status, Usage
 from qunfs.blocks.names import name_of
 from qunfs.cluster import keys
 from qunfs.protocol.model.errors import StorageError
@@ -30,6 +30,8 @@ RECENT_MAX: Final = 1024
 """Entries that the index may lack."""
 BALLAST_BYTES: Final = 8 << 20
 """A file that is given up when others have filled the disk, so that the index can still note garbage."""
+OVERDRAFT_BYTES: Final[dict[int, int]] = {Draw.NOTHING: 0, Draw.ACCEPTED: 8 << 20, Draw.SHORTENING: 32 << 20}
+"""How far puts may go beyond a quota, or into what is kept free on the disk."""
 
 
 def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
@@ -55,6 +57,8 @@ class BlockStore:
     ) -> None:
         """``identity`` is the cluster's."""
         self.reserve_bytes = 0
+        self.quotas: dict[int, int] = {}
+        """This server's share of each client's quota, by the client's number."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
         self._log = Log(directory, _secret(directory, identity), durable)
         self._index = Index(directory)
@@ -63,22 +67,35 @@ class BlockStore:
         owners = self._index.owners()
         self._blocks = sum(blocks for _, blocks, _ in owners)
         self._bytes = Counter({owner: size for owner, _, size in owners})
+        self._condemned = Counter(dict(self._index.condemned()))
+        self._overdrawn = 0
+        """Since the disk last had space."""
         self._recover()
         self._take_ballast()
 
-    def put(self, name: bytes, block: bytes | memoryview, owner: int, quota_bytes: int | None = None) -> Status:
+    def put(
+        self,
+        name: bytes,
+        block: bytes | memoryview,
+        owner: int,
+        quota_bytes: int | None = None,
+        draw: int = Draw.NOTHING,
+    ) -> Status:
         """Take a block; it is safe after the next :meth:`commit`.  One that is there is pardoned and mended."""
         if name_of(block) != name:
             return Status.WRONG_NAME
         if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
             self._catch_up()
         entry = self._find(name)
-        is_over_quota = quota_bytes is not None and self._bytes[owner] + footprint(len(block)) > quota_bytes
+        size = footprint(len(block))
+        is_over_quota = (
+            quota_bytes is not None and self._charged(owner, quota_bytes) + size > quota_bytes + OVERDRAFT_BYTES[draw]
+        )
         if is_over_quota and is_charged(entry, owner):
             return Status.OVER_QUOTA
         if entry is not None:
             self._put_again(entry, block, owner)
-        elif self._room()[0] < footprint(len(block)):
+        elif not self._take_from_disk(size, draw):
             return Status.FULL
         else:
             self._add(self._log.append(name, block, owner))
@@ -104,7 +121,18 @@ class BlockStore:
 
     def usage(self) -> Usage:
         """How much is stored, by whom, and how much more fits."""
-        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._room(), dict(+self._bytes))
+        charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in +self._bytes}
+        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._room(), charged)
+
+    def left(self, owner: int, disk_bytes: int) -> Left:
+        """For a client, if so much of the disk can be had."""
+        quota = self.quotas.get(owner)
+        quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
+        return Left(Status.OVER_QUOTA, quota_left) if quota_left < disk_bytes else Left(Status.FULL, disk_bytes)
+
+    def free(self) -> int:
+        """The bytes on the disk beyond the reserve."""
+        return self._room()[0]
 
     def page(self, after: bytes) -> list[Listed]:
         """The blocks that follow a name."""
@@ -131,6 +159,7 @@ class BlockStore:
         self._blocks -= len(records)
         for record in records:
             self._bytes[record.owner] -= footprint(record.size)
+            self._condemned[record.owner] -= footprint(record.size)
         for segment in {record.place // SEGMENT_BYTES for record in records}:
             if self._index.is_empty(segment):
                 self._log.remove(segment)
@@ -141,6 +170,24 @@ class BlockStore:
         """Let go of the files, as a killed process would."""
         self._index.close()
         self._log.close()
+
+    def _charged(self, owner: int, quota_bytes: int) -> int:
+        """Condemned blocks do not count, up to as much again: so space comes back long before they may be deleted."""
+        return self._bytes[owner] - min(self._condemned[owner], quota_bytes)
+
+    def _take_from_disk(self, size: int, draw: int) -> bool:
+        """Whether a new block may have its space.  Half the ballast's worth is always left to the index."""
+        if self.free() >= size:
+            self._overdrawn = 0
+            return True
+        if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
+            return False
+        if draw == Draw.SHORTENING and self._room(BALLAST_BYTES // 2)[0] < size:
+            (self._directory / "ballast").unlink(missing_ok=True)
+        if self._room(BALLAST_BYTES // 2)[0] < size:
+            return False
+        self._overdrawn += size
+        return True
 
     def _recover(self) -> None:
         for record in self._log.recover(self._index.end):
@@ -163,6 +210,7 @@ class BlockStore:
         if self._log.read(record) is None:
             self._log.write(record, block)
         self._log.adopt(record.place // SEGMENT_BYTES)
+        self._count_marks([entry], 0)
         if is_charged(entry, owner):
             self._bytes[record.owner] -= footprint(record.size)
             self._bytes[owner] += footprint(record.size)
@@ -173,7 +221,9 @@ class BlockStore:
     def _forget_the_future(self, entries: list[Entry], now: int) -> None:
         """Times from a clock that was years ahead would keep garbage for years."""
         self._opened_ns = min(self._opened_ns, now)
-        self._save([Entry(entry.record, now) for entry in entries if max(entry.put_ns, entry.condemned_ns) > now])
+        early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
+        self._save([Entry(entry.record, now) for entry in early])
+        self._count_marks(early, 0)
 
     def _entries(self, names: Sequence[bytes]) -> list[Entry]:
         self._catch_up()
@@ -181,7 +231,13 @@ class BlockStore:
 
     def _mark(self, entries: list[Entry], condemned_ns: int) -> set[bytes]:
         self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
+        self._count_marks(entries, condemned_ns)
         return {entry.record.name for entry in entries}
+
+    def _count_marks(self, entries: list[Entry], condemned_ns: int) -> None:
+        """These have got another mark, or with 0 none."""
+        for record, _, before_ns in entries:
+            self._condemned[record.owner] += (bool(condemned_ns) - bool(before_ns)) * footprint(record.size)
 
     def _catch_up(self) -> None:
         self._log.sync()
@@ -194,11 +250,11 @@ class BlockStore:
             self._with_room(lambda: self._index.save(entries, self._log.end))
             self._take_ballast()
 
-    def _room(self) -> tuple[int, int]:
-        """Free and total bytes beyond the reserve."""
+    def _room(self, kept: int = 0) -> tuple[int, int]:
+        """Free and total bytes beyond the reserve, or beyond what is to be kept instead."""
         disk = os.statvfs(self._directory)
         free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
-        kept = max(self.reserve_bytes, BALLAST_BYTES)
+        kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
         return max(0, free - kept), max(0, total - kept)
 
     def _with_room(self, change: Callable[[], None]) -> None:

@@ -1,17 +1,20 @@
 """The block servers of a cluster, for programs that run trio (docs/internals/file-layer.md)."""
 
+import contextlib
 import errno
 import os
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import trio
+
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import FEW, Dispatcher
-from qunfs.blocks.lanes import Job
-from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Listed, Usage, Verb
+from qunfs.blocks.lanes import SILENT_S, Job
+from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Draw, Listed, Usage, Verb
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
-from qunfs.blocks.placing import preference, usable_room
+from qunfs.blocks.placing import lack_of_space, preference, usable_room
 from qunfs.cluster import Cluster
 from qunfs.driver.base import Driver
 from qunfs.net.connection import Connection
@@ -35,10 +38,10 @@ class BlockClient(Driver[Dispatcher]):
         self._reactor.network = messages.CLIENT_NETWORK
         self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
 
-    async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
+    async def put(self, blocks: Mapping[bytes, bytes], /, draw: Draw = Draw.NOTHING) -> None:
         """Return when t+b+1 servers have each block on disk.  Raises OSError when they refuse."""
         n = self._cluster.n
-        await self._run([Job(PUT, name, block, preference(name, n)) for name, block in blocks.items()])
+        await self._run([Job(PUT, name, block, preference(name, n), draw=draw) for name, block in blocks.items()])
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
         """The blocks of these names, checked.  Raises OSError when one is gone for certain."""
@@ -49,6 +52,33 @@ class BlockClient(Driver[Dispatcher]):
         """Total and free bytes for contents as of some seconds ago; servers of one host are taken to share a disk."""
         disks = len({server.host for server in self._cluster.servers})
         return usable_room(self._cluster.quorums, disks, list(self._client.usages.values()))
+
+    def space(self) -> float:
+        """The bytes that this client can still store, by the servers' notices; infinite if they send none."""
+        return self._client.space
+
+    def lack_of_space(self) -> OSError:
+        """The error for what is more than that."""
+        return lack_of_space(self._cluster.quorums, list(self._client.left.values()))
+
+    async def ask_for_space(self) -> None:
+        """Have new notices of all servers but t, unless that takes seconds."""
+        owed = self._cluster.n - self._cluster.t
+
+        async def ask(server: int) -> None:
+            nonlocal owed
+            with contextlib.suppress(OSError, OperationGivenUp):
+                await self._ask(server, Verb.USAGE, time_ns=messages.WATCH)
+                owed -= 1
+            if not owed:
+                nursery.cancel_scope.cancel()
+
+        with trio.move_on_after(SILENT_S):
+            if len(self._client.left) < owed:
+                await self.first_connections(SILENT_S)
+            async with trio.open_nursery() as nursery:
+                for server in range(self._cluster.n):
+                    nursery.start_soon(ask, server)
 
     def statistics(self) -> dict[str, int]:
         """Counters since the start."""

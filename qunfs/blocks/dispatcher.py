@@ -5,6 +5,7 @@ lanes of more servers.  The driver takes requests out of the lanes as fast as th
 """
 
 import errno
+import math
 from collections import Counter
 from dataclasses import dataclass
 from statistics import median_low
@@ -12,7 +13,7 @@ from typing import Any, Final
 
 from qunfs.blocks import messages, placing
 from qunfs.blocks.lanes import Job, Lane
-from qunfs.blocks.messages import GET, KINDS, MORE, PUT, QUESTION, Status, Usage, Verb
+from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, Left, Status, Usage, Verb
 from qunfs.blocks.names import name_of
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import MalformedMessage
@@ -48,6 +49,11 @@ class Dispatcher:
         self.evidence: Final = Evidence(quorums)
         self.counters: Final = Counter(blocks_put=0, blocks_got=0, block_requests=0, block_servers_late=0)
         self.usages: Final[dict[int, Usage]] = {}
+        self.left: Final[dict[int, Left | None]] = {}
+        """The last notice of each server that is connected."""
+        self.space = math.inf
+        """The bytes that can be stored, by those."""
+        self._notices = [0] * quorums.n
         self.sending: Final[set[int]] = set()
         """Servers for which :meth:`next_request` may have something."""
         self._quorums, self._copies = quorums, placing.copies(quorums)
@@ -90,7 +96,9 @@ class Dispatcher:
                 job, _ = lane.unsent.popitem(last=False)
                 lane.sent.append(job)
                 self.counters["block_requests"] += 1
-                detail = MORE if kind == PUT and lane.can_send() else job.verb
+                detail = job.verb
+                if kind == PUT:
+                    detail = (detail if self.left.get(server) else 0) | (MORE if lane.can_send() else 0)
                 return bytes((kind, detail)) + job.name, job.body
         self.sending.discard(server)
         return None
@@ -105,6 +113,8 @@ class Dispatcher:
         self._pass_time(now)
         self._up.add(server)
         self._awaited.pop(server, None)
+        self.left[server], self._notices[server] = None, 0
+        self._count_space()
         self._ask_usage(server)
         self._advance_all()
 
@@ -123,6 +133,8 @@ class Dispatcher:
         self._up.discard(server)
         self.sending.discard(server)
         self.usages.pop(server, None)
+        self.left.pop(server, None)
+        self._count_space()
         for lanes in self._lanes:
             jobs = lanes[server].jobs()
             lanes[server].clear()
@@ -135,6 +147,9 @@ class Dispatcher:
     def receive(self, server: int, payload: bytes, now: float, /) -> None:
         """Take in a reply.  Raises MalformedMessage."""
         self._pass_time(now)
+        if payload and payload[0] == NOTICE:
+            self._take_notice_untrusted(server, payload)
+            return
         kind, status, body = messages.parse_reply_untrusted(payload)
         lane = self._lanes[kind][server]
         if not lane.sent:
@@ -242,7 +257,12 @@ class Dispatcher:
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
         elif job.kind == PUT and placing.is_refused(self._quorums, len(job.taken), len(job.refusals)):
-            self._fail(job, placing.error_of(placing.believed_refusal(self._quorums, job.refusals.values())))
+            if job.verb == job.draw:
+                self._fail(job, placing.error_of(placing.believed_refusal(self._quorums, job.refusals.values())))
+            else:  # only now, or reserves would be used while other servers have space
+                job.verb = job.draw
+                job.refusals.clear()
+                self._advance(job)
 
     def _settle_direct(self, job: Job) -> None:
         (server,) = job.order
@@ -280,9 +300,20 @@ class Dispatcher:
     def _ask_usage(self, server: int) -> None:
         lane = self._lanes[QUESTION][server]
         if not lane.sent and not lane.unsent:
-            self._advance(Job(QUESTION, b"", messages.pack_question(), [server], Verb.USAGE, direct=True))
+            question = messages.pack_question(time_ns=messages.WATCH)
+            self._advance(Job(QUESTION, b"", question, [server], Verb.USAGE, direct=True))
 
     # ---- servers
+
+    def _take_notice_untrusted(self, server: int, payload: bytes) -> None:
+        self._notices[server] += 1
+        if self._notices[server] > messages.NOTICES_MAX:
+            raise MalformedMessage("too many notices")
+        self.left[server] = messages.parse_notice_untrusted(payload)
+        self._count_space()
+
+    def _count_space(self) -> None:
+        self.space = placing.space_left(self._quorums, list(self.left.values()))
 
     def _checked_untrusted(self, server: int, job: Job, status: int, body: memoryview) -> tuple[int, Any]:
         if status != Status.OK or job.kind == PUT:
@@ -290,7 +321,7 @@ class Dispatcher:
         if job.kind == QUESTION:
             answer = messages.parse_answer_untrusted(job.verb, job.body, body)
             if isinstance(answer, Usage):
-                self.usages[server] = answer
+                self.usages[server], self._notices[server] = answer, 0
             return status, answer
         if name_of(body) == job.name:
             return status, body

@@ -106,7 +106,7 @@ class Draft:
         root = await self._on_top(batch, base, size) if size else b""
         if root is None:
             root = await self._merged(batch, base, size, names, cached)
-        await batch.store()
+        await batch.store(shortens=size < self.size)
         if whole is not None:
             written = names.keys() & self._patches.keys()
             whole.update({index: names[index] for index in written if self._patches[index].covers(0, BLOCK_BYTES)})

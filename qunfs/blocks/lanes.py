@@ -40,6 +40,8 @@ class Job:
     result: Any = None
     awaited_until: float = math.inf
     """For a direct one: how long it waits for a new connection, however often that is lost."""
+    draw: int = 0
+    """For a put: what becomes its ``verb`` once the servers have refused it."""
 
 
 class Lane:

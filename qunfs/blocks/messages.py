@@ -2,6 +2,8 @@
 
 A frame is a kind, one more byte, and a body.  In a reply that byte is a status.  Requests of one kind are answered in
 their order, so they need no numbers.  A put carries a name and a block, a get a name; all else is a question.
+
+A server sends one thing unasked, to clients that watch: a *notice* of the space that it has left for them.
 """
 
 from collections.abc import Sequence
@@ -16,8 +18,13 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
 PUT, GET, QUESTION = KINDS = range(3)
+NOTICE: Final = 3
+WATCH: Final = 1
+"""As the time in USAGE: send notices.  Earlier releases ignore it."""
+NOTICES_MAX: Final = 256
+"""Between two answers to USAGE."""
 MORE: Final = 1
-"""The second byte of a put that others follow at once: the server may sync them together."""
+"""In the second byte of a put that others follow at once: the server may sync them together."""
 HEAD_BYTES: Final = 2
 NAMES_MAX: Final = 512
 """In one question or one page of a listing: some milliseconds of a server's time."""
@@ -31,6 +38,7 @@ _TIME: Final = Struct(">q")
 _DISK: Final = Struct(">qQQQQ")
 _SHARE: Final = Struct(">IQ")
 _LISTED: Final = Struct(">32sIq")
+_NOTICE: Final = Struct(">BBQ")
 
 
 class Status(IntEnum):
@@ -54,6 +62,22 @@ class Verb(IntEnum):
     CONDEMN = 3
     PARDON = 4
     DELETE = 5
+
+
+class Draw(IntEnum):
+    """In the second byte of a put: how far it may go beyond a limit.  Only for servers that send notices."""
+
+    NOTHING = 0
+    ACCEPTED = 2
+    """For writes that a program was told had succeeded."""
+    SHORTENING = 4
+
+
+class Left(NamedTuple):
+    """What a notice says: the refusal that comes next, and after how many bytes."""
+
+    refusal: int
+    bytes: int
 
 
 class Request(NamedTuple):
@@ -97,7 +121,7 @@ def parse_request_untrusted(payload: bytes) -> Request:
     if len(payload) < HEAD_BYTES + _TIME.size:
         raise MalformedMessage("a request that is too short")
     kind, detail, end = payload[0], payload[1], HEAD_BYTES + NAME_BYTES
-    if kind == PUT and detail <= MORE and end <= len(payload) <= end + SEALED_BYTES_MAX:
+    if kind == PUT and detail <= MORE | Draw.SHORTENING and end <= len(payload) <= end + SEALED_BYTES_MAX:
         return Request(kind, detail, [payload[HEAD_BYTES:end]], memoryview(payload)[end:])
     if kind == GET and not detail and len(payload) == end:
         return Request(kind, detail, [payload[HEAD_BYTES:]])
@@ -114,6 +138,18 @@ def parse_reply_untrusted(payload: bytes) -> tuple[int, int, memoryview]:
     if len(payload) < HEAD_BYTES or payload[0] not in KINDS or payload[1] > Status.WRONG_NAME:
         raise MalformedMessage("no reply about blocks")
     return payload[0], payload[1], memoryview(payload)[HEAD_BYTES:]
+
+
+def pack_notice(left: Left) -> bytes:
+    """The whole frame."""
+    return _NOTICE.pack(NOTICE, *left)
+
+
+def parse_notice_untrusted(payload: bytes) -> Left:
+    """Raises MalformedMessage."""
+    if len(payload) != _NOTICE.size or payload[1] not in (Status.FULL, Status.OVER_QUOTA):
+        raise MalformedMessage("no notice of space")
+    return Left(*_NOTICE.unpack(payload)[1:])
 
 
 def pack_usage(usage: Usage) -> bytes:

@@ -1,18 +1,19 @@
 """The rules for where blocks go, and for what servers' refusals prove."""
 
 import errno
+import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from statistics import median_low
 from typing import Final
 
-from qunfs.blocks.messages import Status, Usage
+from qunfs.blocks.messages import Left, Status, Usage
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _ERRORS: Final[dict[int, tuple[int, str]]] = {
     Status.MISSING: (errno.EIO, "a block is gone from the servers: restore the file or remove it"),
-    Status.FULL: (errno.ENOSPC, "no room for blocks: remove files and collect the garbage, or free space on servers"),
-    Status.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: collect garbage, or see: qunfs client quota"),
+    Status.FULL: (errno.ENOSPC, "no room for blocks: remove files, or free space on the servers"),
+    Status.OVER_QUOTA: (errno.EDQUOT, "this client's quota is used up: remove files, or see: qunfs client quota"),
     Status.FORBIDDEN: (errno.EACCES, "this client may not do that with blocks: see its rights in cluster.toml"),
     Status.DISK_FAILED: (errno.EIO, "a disk for blocks fails: see the servers' logs"),
     Status.WRONG_NAME: (errno.EINVAL, "a block does not match its name"),
@@ -62,6 +63,24 @@ def error_of(status: int) -> OSError:
 def share_of(quorums: QuorumSystem, quota_bytes: int) -> int:
     """What one server allows of a quota."""
     return quota_bytes * copies(quorums) // quorums.n
+
+
+def space_left(quorums: QuorumSystem, told: Sequence[Left | None]) -> float:
+    """The bytes whose copies fit on the servers that can be reached; None is one that has not told.
+
+    Whatever liars say, it is no less than fits on the others, and nothing if those are full.
+    """
+    if len(told) < quorums.n - quorums.t:  # a put would wait
+        return math.inf
+    spaces, count = sorted(math.inf if left is None else left.bytes for left in told), copies(quorums)
+    # Each of the largest takes one copy at most, and the rest share the other copies.
+    return min(sum(spaces[: len(spaces) - largest]) / (count - largest) for largest in range(count))
+
+
+def lack_of_space(quorums: QuorumSystem, told: Sequence[Left | None]) -> OSError:
+    """The error by those servers that have least."""
+    least = sorted(filter(None, told), key=lambda left: left.bytes)[: quorums.n - copies(quorums) + 1]
+    return error_of(believed_refusal(quorums, [left.refusal for left in least] or [Status.FULL]))
 
 
 def usable_room(quorums: QuorumSystem, disks: int, told: Sequence[Usage]) -> tuple[int, int] | None:

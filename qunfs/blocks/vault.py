@@ -36,8 +36,12 @@ class Servers(Protocol):
 class Vault:
     """Blocks come back without the zeros at their end."""
 
-    def __init__(self, servers: Servers, seal: Seal, cache: BlockCache | None = None) -> None:
+    def __init__(
+        self, servers: Servers, seal: Seal, cache: BlockCache | None = None, for_shortening: Servers | None = None
+    ) -> None:
+        """``for_shortening``: the same servers, for puts that may use all of their reserve."""
         self.servers: Final = servers
+        self.for_shortening: Final = for_shortening or servers
         self.seal: Final = seal
         self.cache: Final = BlockCache() if cache is None else cache
         self._fetching: dict[bytes, trio.Event] = {}
@@ -121,10 +125,10 @@ class Batch:
         sealed = self._sealed.get(name)
         return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
 
-    async def store(self) -> None:
+    async def store(self, *, shortens: bool = False) -> None:
         """Return when enough servers have all on disk.  Raises OSError."""
         if self._sealed:
-            await self.vault.servers.put(self._sealed)
+            await (self.vault.for_shortening if shortens else self.vault.servers).put(self._sealed)
 
 
 def without_zeros(plain: bytes) -> bytes:

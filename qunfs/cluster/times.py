@@ -27,6 +27,11 @@ class Times:
     """How long a block that no file names is kept."""
     scrub_every_s: float = 7 * 86400.0
 
+    @property
+    def full_grace_s(self) -> float:
+        """The grace while the disks are full.  One that was made longer than the default holds then too."""
+        return self.gc_grace_s if self.gc_grace_s > DEFAULT_TIMES.gc_grace_s else min(self.gc_grace_s, SAFE_GRACE_S)
+
     def text_of(self, key: str) -> str:
         """One of them as it is written in the file."""
         return time_text(getattr(self, f"{key}_s"))

@@ -1,13 +1,28 @@
 """Connects the process of a mount or an NFS server to the block servers, if the cluster has any."""
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import NamedTuple
 
 from qunfs.blocks.cache import DISK_BYTES
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.messages import Draw
 from qunfs.blocks.sealing import Seal
 from qunfs.cluster import Cluster
 from qunfs.vfs.replication import BlockAccess
+
+
+class _Drawing(NamedTuple):
+    """The servers, for puts that may use their reserve."""
+
+    client: BlockClient
+    draw: Draw
+
+    async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
+        await self.client.put(blocks, self.draw)
+
+    async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
+        return await self.client.get(names)
 
 
 @contextlib.asynccontextmanager
@@ -23,8 +38,9 @@ async def block_access(
     def may_write() -> bool:
         return blocks.cluster.client(client).rights == "rw"
 
+    def grace_s() -> float:
+        return blocks.cluster.times.full_grace_s
+
+    servers, for_shortening = _Drawing(blocks, Draw.ACCEPTED), _Drawing(blocks, Draw.SHORTENING)
     async with blocks.running(outlasts_cancellation=True):
-        yield (
-            blocks,
-            BlockAccess(blocks, seal, blocks.room, cache_bytes, may_write, lambda: blocks.cluster.times.gc_grace_s),
-        )
+        yield blocks, BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening)

@@ -6,6 +6,7 @@ after each run, and each goes by the newest cluster.toml.
 
 import json
 import logging
+import math
 import os
 import signal
 import subprocess
@@ -30,6 +31,8 @@ log = logging.getLogger("qunfs.upkeep")
 
 _LOOK_MAX_S: Final = 600.0
 """How soon other times in cluster.toml, and what other machines have done, are known here."""
+_QUOTA_LOOK_S: Final = 60.0
+"""How soon gc runs when a quota is used up."""
 _TICK_S: Final = 2.0
 _ALONE_MAX_S: Final = 60.0
 """Longer than a replica is away for a restart."""
@@ -49,10 +52,24 @@ class _Job:
         """For ever.  The first look comes late, so that it costs nothing to start a cluster for a moment."""
         wait_s = minute_or(self.every_s)
         while True:
-            time.sleep(wait_s)
+            self._sleep(wait_s)
             self.is_stuck = not self._look()
             ahead_s = 2 * wait_s if self.is_stuck else self.record.due(self.every_s) - time.time()
             wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _LOOK_MAX_S)
+
+    def _sleep(self, wait_s: float) -> None:
+        while wait_s > 0:
+            time.sleep(min(wait_s, _QUOTA_LOOK_S))
+            wait_s -= _QUOTA_LOOK_S
+            if self._has_quotas_to_watch():
+                return
+
+    def _has_quotas_to_watch(self) -> bool:
+        if self.name == "gc" and not self.is_stuck and math.isfinite(self.every_s):
+            with suppress(LocalError, OSError):
+                loaded = cluster.load(whereabouts.now(self._run_directory).parent)
+                return any(client.quota_bytes is not None for client in loaded.clients)
+        return False
 
     def _look(self) -> bool:
         try:

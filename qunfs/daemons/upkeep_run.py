@@ -41,6 +41,7 @@ from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.schedule import Record, period_s
 from qunfs.upkeep.scrubbing import Scrub
+from qunfs.upkeep.shortage import Shortage, ask_for_shortage
 from qunfs.upkeep.survey import Survey
 
 log = logging.getLogger("qunfs.upkeep")
@@ -56,6 +57,11 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
     if math.isinf(every_s):
         return Record(int(time.time()))
     superuser_of(loaded, client, changes=True)
+    shortage = trio.run(ask_for_shortage, loaded, client) if job == "gc" else Shortage()
+    if any(shortage):
+        every_s = _with_registers(loaded, client, lambda registers: records.current(registers, job, client)).hurried(
+            every_s
+        )
     record, is_ours = _with_registers(loaded, client, lambda registers: records.claim(registers, job, client, every_s))
     if not is_ours:
         return record
@@ -67,7 +73,7 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
             records.renewing(registers, job, client, every_s),
             surveying(core, client, lambda _: None) as survey,
         ):
-            trouble = await (_collect(survey) if job == "gc" else _scrub(survey, client))
+            trouble = await (_collect(survey, shortage) if job == "gc" else _scrub(survey, client))
             for line in litter_lines(loaded, survey.litter):
                 log.warning("%s", line)
             return trouble
@@ -103,12 +109,13 @@ async def _has_never_had_files(core: QuClient) -> bool:
     return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
 
 
-async def _collect(survey: Survey) -> str:
+async def _collect(survey: Survey, shortage: Shortage) -> str:
     await _require_same_file(survey.core)
     if await _has_never_had_files(survey.core):
         log.info("gc: 0 files, and there never were any: no block is taken for garbage")
         return ""
-    done = await collect(survey, int(survey.core.cluster.times.gc_grace_s * 1e9))
+    times = survey.core.cluster.times
+    done = await collect(survey, int((times.full_grace_s if shortage.disks else times.gc_grace_s) * 1e9))
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
     return done.undone()

@@ -8,6 +8,7 @@ from qunfs.cluster.model import Cluster, is_keeper
 JOBS: Final = ("gc", "scrub")
 _MINUTE_S: Final = 60.0
 _LATE_PERIODS: Final = 3
+_HURRIED_S: Final = 30.0
 
 
 class Record(NamedTuple):
@@ -33,6 +34,10 @@ class Record(NamedTuple):
         if self.failures:
             return self.at + min(every_s, max(_MINUTE_S, 4 * self.took_s) * 2.0 ** min(self.failures - 1, 32))
         return self.since + every_s
+
+    def hurried(self, every_s: float) -> float:
+        """The period while space is short.  That may last, so runs take a tenth of the time at most."""
+        return min(every_s, max(_HURRIED_S, 10 * self.took_s))
 
     def late(self, every_s: float) -> float:
         """From when on it is a fault that no run has ended well."""

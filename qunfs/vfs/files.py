@@ -18,6 +18,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.kernel import Kernel
+from qunfs.vfs.losses import Losses
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import OpenFile
 
@@ -55,7 +56,8 @@ class Files:
         """Those whose contents this mount can use."""
         self._open: dict[int, OpenFile] = {}
         self._atimes: OrderedDict[int, int] = OrderedDict()
-        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime]
+        self.losses: Final = Losses()
+        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime, self.losses.forget]
         """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""

@@ -5,6 +5,7 @@ release then tell the attribute object in one SETATTR (docs/internals/file-layer
 """
 
 import logging
+import math
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
@@ -21,11 +22,12 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, may_read, may_write
 from qunfs.vfs.interface import Contents
 from qunfs.vfs.local import LocalContents
+from qunfs.vfs.losses import ALL, UNTOLD
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.roots import may_be_outdated
+from qunfs.vfs.roots import is_replicated, may_be_outdated
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +58,7 @@ class FileLayer:
             local if replication is None else ReplicatedContents(service, store, files, reports, local, replication)
         )
         reports.contents = self._contents
+        self._space = self._contents.space if isinstance(self._contents, ReplicatedContents) else None
         self._writes_never_wait = replication is None and files.kernel.orders_writes
 
     def statvfs(self) -> os.statvfs_result:
@@ -133,6 +136,8 @@ class FileLayer:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
         try:
             await self._contents.load(file)
+            if not file.dirty:
+                self._files.losses.told(file.object)
         except StatusError:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
                 raise
@@ -180,19 +185,28 @@ class FileLayer:
             return self._contents.write(handle, offset, data)
         with self._kernel.waiting(handle):
             await self._contents.prepare_write(handle)
+            if data:
+                await self.require_space(handle.file, len(data))
             async with handle.file.lock:  # apart from truncations and commits
                 if before is not None:
                     before()
                 return self._contents.write(handle, offset, data) if data else 0
 
-    def truncate(
+    async def require_space(self, file: OpenFile, size: int) -> None:
+        """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
+        if self._space is not None and is_replicated(file):
+            await self._space.require(file, size)
+
+    async def truncate(
         self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
-    ) -> Coroutine[Any, Any, None]:
+    ) -> None:
         """SETATTR with a size, which also supersedes unreported changes.
 
         ``granted``: by an open for writing; ``guard``: the ctime that the file must still have, or this is NOT_SYNC.
         """
-        return self._contents.truncate(file, new, credentials, granted, guard)
+        await self._contents.truncate(file, new, credentials, granted, guard)
+        self._files.losses.replaced(file.object, new.size or 0, math.inf)
+        self._files.losses.told(file.object)
 
     # --- reporting and closing ----------------------------------------------------------------------------------------
 
@@ -252,6 +266,11 @@ class FileLayer:
         try:
             if handle.file.dirty:
                 await self.report(handle.file)
+        except (StatusError, OSError, QunfsError) as error:
+            if handle.file.handles == 1:  # or the next release tries again
+                is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
+                self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL)
+            raise
         finally:
             self._kernel.released(handle)
             self.abandon(handle)

@@ -24,6 +24,7 @@ from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
 from qunfs.vfs.roots import Roots, is_replicated, may_be_outdated, root_ctime
+from qunfs.vfs.space import Space
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +58,7 @@ class ReplicatedContents:
         files.stores.add(REPLICATED)
         self._roots = Roots(service, store, files, replication.vault)
         self._ahead = ReadAhead(replication.nursery)
+        self.space: Final = replication.gauge and Space(replication.gauge, files, self._spill)
         self._held = 0
         """At most what the drafts hold; counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)

@@ -13,6 +13,7 @@ from qunfs.blocks.cache import DISK_BYTES, BlockCache
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Servers, Vault
 from qunfs.cluster.times import DEFAULT_TIMES
+from qunfs.vfs.space import Gauge
 
 Room = Callable[[], tuple[int, int] | None]
 """The total and the free bytes for contents, if known."""
@@ -29,7 +30,9 @@ class BlockAccess:
     may_write: Callable[[], bool] = lambda: True
     """By the client's present rights."""
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
-    """The cluster's present ``gc_grace``."""
+    """For how long blocks that no file names are sure to be kept."""
+    gauge: Gauge | None = None
+    for_shortening: Servers | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +44,7 @@ class Replication:
     nursery: trio.Nursery
     may_write: Callable[[], bool] = lambda: True
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
+    gauge: Gauge | None = None
 
     def statvfs(self, local: os.statvfs_result) -> os.statvfs_result:
         """The figures of the local disk, with the block servers' bytes in place of its own."""
@@ -60,6 +64,6 @@ async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator
     buffers.keep_freed()
     with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
         async with trio.open_nursery() as nursery:
-            vault = Vault(access.servers, access.seal, cache)
-            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s)
+            vault = Vault(access.servers, access.seal, cache, access.for_shortening)
+            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s, access.gauge)
             nursery.cancel_scope.cancel()

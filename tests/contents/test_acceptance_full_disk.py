@@ -1,6 +1,5 @@
 """A block server on a small disk that really fills up."""
 
-import contextlib
 import errno
 import os
 
@@ -10,7 +9,7 @@ from qunfs.cluster import load
 from tests.contents.machines import opened, run, running
 from tests.fuse.conftest import refused
 from tests.fuse.disks import disk
-from tests.support.programs import QUNFS
+from tests.support.programs import QUNFS, eventually
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
 
@@ -42,17 +41,11 @@ def test_a_full_disk_refuses_writes_and_nothing_else(machines):
     with refused(errno.ENOSPC):  # something else takes the very last byte
         (machines.cluster.blocks_directory(0) / "other").write_bytes(bytes(24 * MIB))
 
-    with contextlib.ExitStack() as closing:
-        fd = closing.enter_context(opened(here / "0"))
+    eventually(lambda: os.statvfs(here).f_bavail == 0)
+    with opened(here / "0") as fd, refused(errno.ENOSPC):
         os.write(fd, b"new")
-        with refused(errno.ENOSPC):
-            os.fsync(fd)
-        assert run("head", "-c3", here / "0") == b"new", "a reader does not get the writer's error"
-        with refused(errno.ENOSPC):
-            closing.close()
-    with refused(errno.ENOSPC), opened(here / "1") as fd, refused(errno.ENOSPC):  # write says it, and close again
-        for _ in range(24):
-            os.write(fd, os.urandom(MIB))
+    os.truncate(here / "1", 200_000)
+    closed["1"] = closed["1"][:200_000]
 
     assert [name for name, data in closed.items() if (there / name).read_bytes() != data] == []
     (there / "d").mkdir()

@@ -121,9 +121,6 @@ async def test_a_user_who_may_only_write_cannot_read(three):
 async def test_refused_writes_are_told_and_stable_ones_outlive_their_server(machines, three):
     with serving(machines, 3) as poor:
         file = await poor.file(await poor.top(), b"quota", b"stable")
-        written = ok(await poor.put(file, os.urandom(500_000)))
-        first = await poor.commit(file, 0, 0)  # unless the server has tried by itself before
-        assert first.status == "DQUOT" or ok(first).verifier != written.verifier
-        assert ok(await poor.commit(file, 0, 0)).verifier != written.verifier
+        assert (await poor.put(file, os.urandom(500_000))).status == "DQUOT"
         assert (await poor.put(file, os.urandom(500_000), how=FILE_SYNC)).status == "DQUOT"
     assert await three[0].contents(file) == b"stable"

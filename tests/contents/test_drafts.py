@@ -102,16 +102,16 @@ def test_the_cache_is_bounded_keeps_what_is_used_and_never_mixes_up(tmp_path):
 @pytest.mark.parametrize("damage", ["flipped", "cut"])
 def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage):
     plain = random.Random(4).randbytes(100_000)
-    for read in (lambda: ring.get(b"name"), lambda: ring.part(b"name", at, at + 1)):
+    for read in (lambda ring: ring.get(b"name"), lambda ring: ring.part(b"name", at, at + 1)):
         with (tmp_path / "ring").open("w+b", buffering=0) as file:
             ring = Ring(file, 1 << 20)
             ring.add(b"name", plain)
-            assert read() in (plain, plain[at : at + 1])
+            assert read(ring) in (plain, plain[at : at + 1])
             if damage == "cut":
                 file.truncate(at)
             else:
                 os.pwrite(file.fileno(), bytes([plain[at] ^ 1]), at)
-            assert read() is None
+            assert read(ring) is None
             assert b"name" not in ring, "it can be fetched again"
 
 
