@@ -99,7 +99,7 @@ def requester() -> int:
 class interruptible:
     """For ``with``: what this task does now is for a thread, and may be given up when that is killed or time is up."""
 
-    __slots__ = ("_task", "is_overdue", "kernel_tells", "thread")
+    __slots__ = ("_outer", "_task", "is_overdue", "kernel_tells", "thread")
 
     def __init__(self, thread: int, kernel_tells: bool = False) -> None:
         """``kernel_tells``: whether the kernel is sure to interrupt the request at a signal."""
@@ -109,12 +109,16 @@ class interruptible:
         self._task = trio.lowlevel.current_task()
 
     def __enter__(self) -> None:
+        self._outer = _requests.get(self._task)
         _requests[self._task] = self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        del _requests[self._task]
+        if self._outer is None:
+            del _requests[self._task]
+        else:
+            _requests[self._task] = self._outer
         if self.is_overdue and isinstance(error, OperationGivenUp):  # after EINTR programs would try again
             raise OSError(errno.EIO, "no answer from the servers in time (-o soft)") from error
 

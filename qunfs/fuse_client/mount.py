@@ -72,7 +72,7 @@ class MountOptions:
     delegations: Mode = Mode.WRITE_THROUGH
     """It takes a :class:`HoldingClient`; and a time-out of 0, which says to ask always, turns them off."""
     flags: frozenset[str] = frozenset()
-    """What the kernel sees to by itself, such as ``ro``."""
+    """What the kernel is told, such as ``ro``."""
     patience: float = math.inf
     """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
 
@@ -127,6 +127,7 @@ async def serve(
                     revalidate=options.revalidate,
                     gathering=gathered,
                     replication=replication,
+                    noatime="noatime" in options.flags,
                 )
                 if gauges is not None:
                     gauges["open files"] = operations.open_files

@@ -14,7 +14,6 @@ request by the name of its handler, those with an underscore included.
 """
 
 import errno
-import os
 from collections.abc import Coroutine, Sequence
 from itertools import count
 from typing import Any, Final
@@ -32,6 +31,7 @@ from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.hooks import Kind, current
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.late_truncations import CAPABILITIES, LateTruncations
 from qunfs.fuse_client.lock_requests import LockHandler
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
@@ -40,7 +40,7 @@ from qunfs.fuse_client.reopening import part_of_open
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
@@ -73,6 +73,7 @@ class QunfsOperations(pyfuse3.Operations):
         revalidate: bool = True,
         gathering: Gathering | None = None,
         replication: Replication | None = None,
+        noatime: bool = False,
     ) -> None:
         """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
         super().__init__()
@@ -83,6 +84,7 @@ class QunfsOperations(pyfuse3.Operations):
         """The numbers of the handles for writing of which no descriptor has been closed yet."""
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
+        self._truncations = LateTruncations(self._handles)
         self.started: Final = trio.Event()
         """Set when the kernel has begun to talk to the file system."""
         self.locks: LockHandler | None = None
@@ -95,6 +97,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._reopenings = kernel.reopenings
         self._names = names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
         self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
+        files.keeps_atimes = noatime
         self._directories = directories = Directories(service, files, names)
         self._last_lookup = LastLookup(self._cache.now)
         caches = CacheUpdates(files, directories)
@@ -274,6 +277,7 @@ class QunfsOperations(pyfuse3.Operations):
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
+        self._truncations.opened(handle, flags)
         handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
             self._writers.setdefault(handle.file, set()).add(number)
@@ -284,9 +288,6 @@ class QunfsOperations(pyfuse3.Operations):
             writers.discard(number)
             if not writers:
                 del self._writers[handle.file]
-
-    def _is_running(self, inode: int) -> bool:
-        return any(handle.executes and handle.file.object == inode for handle in self._handles.values())
 
     @part_of_open
     @handler
@@ -302,8 +303,7 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
-        if flags & (os.O_ACCMODE | os.O_TRUNC) == os.O_RDONLY | os.O_TRUNC and self._is_running(inode):
-            raise pyfuse3.FUSEError(errno.ETXTBSY)  # the kernel would refuse it only after the file has been emptied
+        flags = self._truncations.flags_for(inode, flags)
         self._reopenings.arrived(inode, ctx.pid)
         handle = await self._layer.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
         try:
@@ -338,6 +338,7 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def release(self, fh: int) -> None:
         handle = self._handles.pop(fh)
+        self._truncations.end(handle)
         self._stop_writing(handle, fh)
         with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
             await self._layer.release(handle)
@@ -369,6 +370,8 @@ class QunfsOperations(pyfuse3.Operations):
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         if not name:
             return await self._other_request(inode, ctx)
+        if name == CAPABILITIES and self._truncations.due(inode, ctx.pid):
+            return b"\0"
         require_served(name)
         return await self._getxattr(inode, name, ctx)
 
@@ -389,7 +392,11 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._xattrs.removexattr(inode, name, ctx)
+        if name == CAPABILITIES and (handle := self._truncations.due(inode, ctx.pid)):
+            await self._layer.truncate(handle.file, sattr3(size=0), self._credentials.of(ctx))
+            self._truncations.end(handle)
+        else:
+            await self._xattrs.removexattr(inode, name, ctx)
 
     # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
 

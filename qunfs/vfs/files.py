@@ -47,6 +47,8 @@ class Files:
     ) -> None:
         self.gathering: Final = gathering or Gathering()
         self.kernel = kernel or Kernel()
+        self.keeps_atimes = False
+        """Whether reading leaves access times alone."""
         self._refused = 0
         self.cache: Final = cache
         self._names = names
@@ -209,7 +211,7 @@ class Files:
     def accessed(self, attributes: fattr3) -> None:
         """Contents, a listing or a link were read; relatime decides whether that shows."""
         now_ns = self.now_ns()
-        if relatime_due(self.seen_here(attributes), now_ns):
+        if not self.keeps_atimes and relatime_due(self.seen_here(attributes), now_ns):
             remember(self._atimes, attributes.fileid, now_ns, TIMES_MAX)
 
     # --- removal ----------------------------------------------------------------------------------------------------

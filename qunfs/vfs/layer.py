@@ -95,7 +95,9 @@ class FileLayer:
                 permit(file.known)
             else:
                 self._require_access(file.known, flags, credentials)
-            if flags & os.O_TRUNC:
+            if flags & os.O_PATH:
+                pass  # the caller is going to truncate it
+            elif flags & os.O_TRUNC:
                 await self.truncate(file, sattr3(size=0), credentials)
             else:
                 if writing and not self._files.is_here(file.known):

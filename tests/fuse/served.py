@@ -43,6 +43,8 @@ def main() -> int:
     mountpoint, contents, *rest = sys.argv[1:]
     path = next((word for word in rest if "=" not in word), None)
     options = {name: float(value) for name, value in (word.split("=") for word in rest if "=" in word)}
+    if options.pop("noatime", False):
+        options["flags"] = frozenset({"noatime"})
     logging.basicConfig(level=logging.INFO)
     collect_rarely()
     status = 0
