@@ -178,6 +178,7 @@ TIERS: Final = {
     "upkeep/test_collecting.py::test_garbage_goes_after_the_grace_and_nothing_else_does": QUICK,
     "upkeep/test_by_itself.py": LONG,
     "upkeep/test_by_itself.py::test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it": FULL,
+    "upkeep/test_by_itself.py::test_gc_does_not_run_when_the_root_cannot_be_read": FULL,
     "upkeep/test_by_itself.py::test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead": FULL,
     "upkeep/test_formats.py": QUICK,
     "upkeep/test_local_garbage.py::test_a_mount_does_it_by_itself": LONG,

@@ -20,6 +20,7 @@ from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
 from qunfs.host import processes, whereabouts
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.schedule import Record
@@ -155,6 +156,33 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkey
     house.text("contents gc")
     assert "last gc, " in house.text("status")
     assert house.json("status", "--check", "--timeout", 60)["problems"] == []
+
+
+async def no_sense(*_: object) -> list[None]:
+    return [None]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("SUPERUSER", Credentials(1000, 1000)), ("replies", no_sense)], ids=["refused", "senseless"]
+)
+def test_gc_does_not_run_when_the_root_cannot_be_read(
+    house: House, monkeypatch: pytest.MonkeyPatch, name: str, value: object
+) -> None:
+    house.do(User.create, b"first")
+    runs = []
+
+    def gc_that_is_due() -> Record:
+        record_of(house.cluster, put=Record(int(time.time()) - DAY - 1))
+        return upkeep_run.look(house.cluster, "client-1", "gc")
+
+    monkeypatch.setattr(upkeep_run, "collect", lambda *given: runs.append(given) or collect(*given))
+    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    with monkeypatch.context() as unreadable:
+        unreadable.setattr(upkeep_run, name, value)
+        refused = gc_that_is_due()
+    assert refused.trouble.startswith("the root directory cannot be read")
+    assert (refused.failures, len(runs)) == (1, 0)
+    assert (gc_that_is_due().failures, len(runs)) == (0, 1)
 
 
 @pytest.mark.parametrize("small", ["gc_grace=1s"], indirect=True)
