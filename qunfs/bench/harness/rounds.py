@@ -56,5 +56,5 @@ def over_rounds(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
 def _together(turns: Sequence[Figures]) -> Figures:
     first, runs = turns[0], [one["runs"][0] for one in turns]
     configuration = {name: value for name, value in first.items() if name not in (*runs[0], "repeat", "runs")}
-    unknown = {name: None for name in runs[0] if name in first and first[name] is None}
+    unknown = {name: None for name in runs[0] if all(name in one and one[name] is None for one in turns)}
     return record(configuration, runs, **unknown)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.rounds import in_rounds
+from qunfs.bench.harness.rounds import blamed_on, in_rounds
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import temporary_directory
 from qunfs.bench.workloads.contents import large, room, small, writing
@@ -61,8 +61,12 @@ def measure(
     def turn(names: list[str], number: int) -> list[Figures]:
         with temporary_directory(place) as directory, contextlib.ExitStack() as stack:
             stage = Stage(plan, number, directory, stack, lambda text: step(f"round {number}: {text}"), progress)
-            return [one for name in names for one in PARTS[name](stage)]
+            records: list[Figures] = []
+            for name in names:
+                with blamed_on(name):
+                    records += PARTS[name](stage)
+            return records
 
     repeated = [name for name in PARTS if name in parts and name != "memory"]
-    records = in_rounds(repeat, [(", ".join(repeated), partial(turn, repeated))], step) if repeated else []
-    return records + (in_rounds(1, [("memory", partial(turn, ["memory"]))], step) if "memory" in parts else [])
+    records = in_rounds(repeat, [("contents", partial(turn, repeated))], step) if repeated else []
+    return records + (in_rounds(1, [("contents", partial(turn, ["memory"]))], step) if "memory" in parts else [])
