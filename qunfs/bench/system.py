@@ -187,7 +187,7 @@ def run_command(system: System, name: str, *words: str) -> None:
     )
     if done.returncode != 0:
         said = done.stderr.strip().splitlines() or [f"{name} ended with {done.returncode}"]
-        raise LocalError(said[-1].removeprefix("qunfs: "))
+        raise LocalError(said[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
 
 
 def remount(system: System, options: str) -> None:

@@ -141,7 +141,7 @@ def _through_fuse(
     """
     from qunfs.bench.harness import mounting
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.system import temporary_system
+    from qunfs.bench.system import remount, temporary_system
     from qunfs.bench.workloads.postmark import mounted
     from qunfs.bench.workloads.postmark.postmark_floor import NOCTO, in_turns
 
@@ -153,6 +153,8 @@ def _through_fuse(
         observed(system) as servers,
     ):
         if floor:
+            for more in also:  # so that a misspelt one costs no run
+                remount(system, more)
             if nocto:
                 variants = mounting.variants_of(also, without, NOCTO)
             else:

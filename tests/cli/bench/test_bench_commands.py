@@ -164,6 +164,14 @@ def test_opens_ask_no_more_with_nocto(place: Path) -> None:
     assert trips["fuse, nodeleg,nocto"] < trips["fuse, nodeleg"] - 0.5
 
 
+@needs_fuse
+def test_a_misspelt_mount_option_costs_no_run_of_postmark(place: Path) -> None:
+    done = bench("postmark", "-b", 0, "--files", 5, "--transactions", 10, "--floor", "--also", "nokto", "--in", place)
+    assert done.returncode == 1
+    assert done.stderr.splitlines()[-1].startswith("qunfs: -o nokto: unknown")
+    assert "PostMark:" not in done.stderr
+
+
 def test_postmark_refuses_options_that_would_have_no_effect(tmp_path: Path) -> None:
     for words, why in (
         (("--directory", tmp_path, "--faults", "2"), "leave out --faults"),
