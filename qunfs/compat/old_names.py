@@ -210,7 +210,7 @@ MOVED: Final = {
 RENAMED: Final = {
     "qunfs.bench.malevolent.REMEMBERED_MAX": "qunfs.adversary.lying.REMEMBERED_MAX",
     "qunfs.bench.mounted.UNMOUNT_SECONDS_MAX": "qunfs.bench.harness.mounting.UNMOUNT_SECONDS_MAX",
-    "qunfs.bench.mounted.fsync_directory": "qunfs.bench.harness.mounting.fsync_directory",
+    "qunfs.bench.mounted.fsync_directory": "qunfs.base.paths.sync_directory",
     "qunfs.bench.mounted.mounted_with": "qunfs.bench.harness.mounting.mounted_with",
     "qunfs.bench.mounted.passed_through": "qunfs.bench.harness.mounting.passed_through",
     "qunfs.bench.mounted.try_options": "qunfs.bench.harness.mounting.try_options",

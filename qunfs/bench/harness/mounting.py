@@ -1,7 +1,6 @@
 """Mounts for a block, ours and a plain passthrough, and what the servers' counters tell of one."""
 
 import contextlib
-import os
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -65,13 +64,12 @@ def try_options(system: System, each: Sequence[str]) -> None:
             pass
 
 
-def fsync_directory(directory: Path) -> None:
-    """Wait for what a file system has acknowledged there and still holds back."""
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
+def passthrough_directories(scratch: Path) -> tuple[Path, Path]:
+    """The source and the mount point for :func:`passed_through`, made if they are not there."""
+    source, mountpoint = scratch / "below", scratch / "passthrough"
+    source.mkdir(exist_ok=True)
+    mountpoint.mkdir(exist_ok=True)
+    return source, mountpoint
 
 
 @contextlib.contextmanager

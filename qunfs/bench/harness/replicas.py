@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.admin.asking import answers_of
 from qunfs.bench.harness.closed_loop import expected_error
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.system import System
@@ -66,15 +67,7 @@ class Replicas:
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
     """What each replica says of itself; None for one that does not answer in time."""
-    told: list[dict[str, Any] | None] = [None] * n
-
-    async def ask(server: int) -> None:
-        told[server] = await core.server_status(server, seconds_max)
-
-    async with trio.open_nursery() as nursery:
-        for server in range(n):
-            nursery.start_soon(ask, server)
-    return told
+    return await answers_of(core, range(n), seconds_max)
 
 
 @contextlib.contextmanager

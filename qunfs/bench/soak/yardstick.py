@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.mounting import passed_through
+from qunfs.bench.harness.mounting import passed_through, passthrough_directories
 from qunfs.bench.soak.churn import PER_DIRECTORY, Churn
 
 EVERY: Final = 4
@@ -39,8 +39,6 @@ class Yardstick:
 @contextlib.contextmanager
 def yardstick(scratch: Path) -> Iterator[Yardstick]:
     """Raises LocalError if it cannot be mounted."""
-    below, top = scratch / "below", scratch / "passthrough"
-    below.mkdir()
-    top.mkdir()
+    below, top = passthrough_directories(scratch)
     with passed_through(below, top, _CACHE_S) as pid:
         yield Yardstick(top, pid)

@@ -7,9 +7,10 @@ from dataclasses import asdict
 from functools import partial
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.document import Figures, per, record
-from qunfs.bench.harness.mounting import NOT_COUNTED, fsync_directory, mounted_with, traffic
+from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.processor import cpu_s
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
@@ -61,7 +62,7 @@ class Creates:
             directory.mkdir()
             before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving))
             figures = self._run(directory.name, [Task(str(directory))] * count, serving)
-            fsync_directory(directory)
+            sync_directory(directory)
             totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
             totals["client_cpu_us"] = (sum(map(cpu_s, serving)) - before_s) * 1e6
         costs = {f"{name}_per_op": per(total, self._created[directory.name]) for name, total in totals.items()}

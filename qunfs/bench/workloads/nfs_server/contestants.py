@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from qunfs.bench.harness.mounting import mounted_with, passed_through
+from qunfs.bench.harness.mounting import mounted_with, passed_through, passthrough_directories
 from qunfs.bench.system import STOP_SECONDS_MAX, System
 from qunfs.bench.workloads.nfs_server.over_nfs import Address
 from qunfs.host.processes import POLL_SECONDS, send_signal, tail_of
@@ -87,9 +87,7 @@ def fuse(system: System) -> Iterator[Serving]:
 @contextlib.contextmanager
 def ganesha(system: System) -> Iterator[Serving]:
     """nfs-ganesha over a passthrough, in :mod:`namespaces` of its own."""
-    below, top = beneath_ganesha(system), system.scratch.resolve() / "exported"
-    below.mkdir(exist_ok=True)
-    top.mkdir(exist_ok=True)
+    below, top = passthrough_directories(system.scratch.resolve())
     configuration, log = system.scratch / "ganesha.conf", system.scratch / "ganesha.log"
     configuration.write_text(_GANESHA_CONFIGURATION.format(ports=_PORTS, path=top, plugins=_plugins()))
     command = ["ganesha.nfsd", "-F", "-f", str(configuration), "-L", "STDERR", "-p", "/run/ganesha.pid"]
@@ -109,7 +107,7 @@ def ganesha(system: System) -> Iterator[Serving]:
 
 def beneath_ganesha(system: System) -> Path:
     """The directory in which its files end up."""
-    return system.scratch / "below"
+    return passthrough_directories(system.scratch)[0]
 
 
 def why_not_ganesha() -> str | None:

@@ -30,9 +30,7 @@ def in_turns(
 
     Raises LocalError when PostMark met errors or counted wrong, or something cannot be mounted.
     """
-    below, top = system.scratch / "below", system.scratch / "passthrough"
-    below.mkdir()
-    top.mkdir()
+    below, top = mounting.passthrough_directories(system.scratch)
 
     def on_mount(variant: str, _round: int) -> list[Figures]:
         remount(system, variants[variant])

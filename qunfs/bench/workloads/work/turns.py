@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import fmean, geometric_mean
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.document import (
     FOREIGN_MAX,
     PERCENTILE_FIELDS,
@@ -25,7 +26,14 @@ from qunfs.bench.harness.document import (
     record,
     significant,
 )
-from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, fsync_directory, mounted_with, passed_through, traffic
+from qunfs.bench.harness.mounting import (
+    NOT_COUNTED,
+    NoServers,
+    mounted_with,
+    passed_through,
+    passthrough_directories,
+    traffic,
+)
 from qunfs.bench.harness.processor import cpu_s, rss_bytes
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.rounds import in_rounds, set_ratio
@@ -63,9 +71,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
 
 def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
     """A passthrough and the directory beneath it."""
-    below, top = scratch / "below", scratch / "passthrough"
-    below.mkdir()
-    top.mkdir()
+    below, top = passthrough_directories(scratch)
 
     @contextlib.contextmanager
     def passthrough() -> Iterator[Sequence[int]]:
@@ -126,13 +132,13 @@ def _measure(job: Job, step: Step, top: Path, servers: Servers, serving: Sequenc
     """One step; each entry of the tree counts as an operation."""
     os.sync()  # or what was written before goes to the disk meanwhile
     job.run(step.before, top)  # not synced: freeing blocks on the disk would be most of rm's time, everywhere
-    fsync_directory(top)
+    sync_directory(top)
     before = look(servers.pids(), servers.ask(), serving)
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     began = time.monotonic()
     output = job.run(step.command, top)
     if not isinstance(servers, NoServers):  # elsewhere it would wait for the disk, which a mount of ours does not
-        fsync_directory(top)
+        sync_directory(top)
     seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
     after = look(servers.pids(), servers.ask(), serving)
