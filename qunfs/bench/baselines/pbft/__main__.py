@@ -11,7 +11,7 @@ from pathlib import Path
 
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.bench.baselines.pbft.runner import measure, temporary_group
-from qunfs.bench.harness.document import Figures, as_text, document
+from qunfs.bench.harness.document import Figures, as_text, document, save
 from qunfs.bench.harness.runs import ATTEMPTS, Timing
 from qunfs.bench.system import Interrupted, interruptible
 from qunfs.bench.workloads.counters.counter import Load, tell_of
@@ -22,22 +22,24 @@ INTERRUPTED = 130
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """The exit code: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted."""
-    options = _parser().parse_args(arguments)
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if min(options.repeat, options.attempts, *options.clients) < 1:
+        parser.error("--clients, --repeat and --attempts take numbers from 1 on")
     try:
         with interruptible():
             records: list[Figures] = []
             for faults in options.faults:
                 records += _level(faults, options)
+        if options.json == "-":
+            sys.stdout.write(as_text(document("pbft", records)))
+        elif options.json is not None:
+            save(document("pbft", records), Path(options.json))
     except QunfsError as error:
         print(f"qunfs: {error}", file=sys.stderr)
         return 1
     except Interrupted:
         return INTERRUPTED
-    text = as_text(document("pbft", records))
-    if options.json == "-":
-        sys.stdout.write(text)
-    elif options.json is not None:
-        Path(options.json).write_text(text)
     return 0
 
 
