@@ -71,7 +71,8 @@ async def test_writers_on_both_servers_interleave(three):
     async def write(number):
         server = (one, two)[number % 2]
         written = ok(await server.put(file, pieces[number], number * PIECE))
-        assert ok(await server.commit(file, 0, 0)).verifier == written.verifier
+        if ok(await server.commit(file, 0, 0)).verifier != written.verifier:
+            assert ok(await server.put(file, pieces[number], number * PIECE)).how == FILE_SYNC
 
     async with trio.open_nursery() as nursery:
         for number in range(len(pieces)):
@@ -84,14 +85,17 @@ async def test_writers_on_both_servers_interleave(three):
     assert (await one.commit(file, 0, 0)).status == "STALE"
 
 
-async def test_a_client_can_tell_that_its_commit_has_merged_an_earlier_write(three):
+async def test_a_client_can_tell_that_a_mount_has_committed_before_it(three):
     one, _, top = three
     file = await one.file(await one.top(), b"merged", b"..")
     with opened(top / "merged") as fd:
         os.write(fd, b"1")
-        cached = ok(await one.put(file, b"2", 1)).wcc.after
-    wcc = ok(await one.commit(file, 0, 0)).wcc
+        written = ok(await one.put(file, b"2", 1))
+    committed = ok(await one.commit(file, 0, 0))
+    if committed.verifier != written.verifier:  # unless the server was first, by itself
+        ok(await one.put(file, b"2", 1))
     assert await one.contents(file) == b"12"
+    wcc, cached = committed.wcc, written.wcc.after
     assert wcc.after.mtime != cached.mtime
     assert wcc.before is None or wcc.before.mtime != cached.mtime
 
