@@ -88,6 +88,7 @@ TIERS: Final = {
     "contents/test_acceptance.py::test_liars_change_nothing_and_are_named": LONG,
     "contents/test_acceptance_full_disk.py": FULL,
     "contents/test_acceptance_nfs.py": FULL,
+    "contents/test_acceptance_quota.py": LONG,
     "contents/test_kernel.py": FULL,
     "deploy/test_containers.py": LONG,
     "deploy/test_operations_page.py": LONG,

@@ -2,8 +2,10 @@
 
 import contextlib
 import errno
+import math
 import os
 import random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -29,11 +31,28 @@ SUPERUSER, ALICE, BOB = Credentials(0, 0), Credentials(1000, 1000), Credentials(
 class Blocks:
     def __init__(self):
         self.kept, self.sent, self.gets, self.fetched, self.is_full = {}, 0, 0, 0, False
+        self.capacity, self.asked = math.inf, 0
+        self.for_shortening = SimpleNamespace(put=self._take)
+
+    def space(self):
+        return self._left() if self.asked else math.inf
+
+    def _left(self):
+        return self.capacity - sum(map(len, self.kept.values())) if self.capacity < math.inf else math.inf
+
+    def lack_of_space(self):
+        return OSError(errno.EDQUOT, "no space")
+
+    async def ask_for_space(self):
+        self.asked += 1
 
     async def put(self, blocks):
         await trio.lowlevel.checkpoint()
-        if self.is_full:
+        if self.is_full or sum(len(blocks[name]) for name in blocks.keys() - self.kept) > self._left():
             raise OSError(errno.ENOSPC, "full")
+        await self._take(blocks)
+
+    async def _take(self, blocks):
         self.kept.update(blocks)
         self.sent += len(blocks)
 
@@ -91,7 +110,8 @@ async def mount(tmp_path, nursery, blocks):
         def make(replicated=True, store=None, grace_s=86400, has_kernel=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
-            replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: grace_s)
+            vault = Vault(blocks, SEAL, for_shortening=blocks.for_shortening)
+            replication = Replication(vault, lambda: None, nursery, grace_s=lambda: grace_s, gauge=blocks)
             return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 
         yield make

@@ -1,0 +1,65 @@
+"""Shells on mounts whose quota runs out, while a block server lies."""
+
+import errno
+import os
+import subprocess
+import time
+
+import pytest
+
+from qunfs.adversary.lying_blocks import lying
+from qunfs.cluster.changing import set_quota
+from qunfs.daemons import upkeep_run
+from qunfs.upkeep.schedule import Record
+from tests.contents.machines import PATIENCE_S, opened, run, running
+from tests.fuse.conftest import refused
+from tests.support.programs import QUNFS, eventually, skip_without_fuse
+from tests.upkeep.test_by_itself import record_of
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def machines():
+    skip_without_fuse()
+    with running(1, amend=lambda made: set_quota(made.directory, made.clients[0].name, 3 * MIB)) as made:
+        yield made
+
+
+def mount_again(machines, name):
+    """As the same client."""
+    (path := machines.system.directory / name).mkdir()
+    more = ("--client", machines.name(0), "--contents", machines.system.scratch / name)
+    run(*QUNFS, "mount", machines.cluster.directory, path, *more)
+    return path
+
+
+def saves(where):
+    command = ["bash", "-c", "echo new > tmp && mv tmp conf"]
+    return not subprocess.run(command, cwd=where, capture_output=True, check=False, timeout=PATIENCE_S).returncode
+
+
+def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machines):
+    here, there, kept = machines.mount(0), mount_again(machines, "there"), {}
+    with lying(machines.cluster, 2, "full"):
+        assert saves(there)
+        (there / "conf").write_text("precious")
+        for size in (MIB // 2, 30_000, 3000):
+            with refused(errno.EDQUOT):
+                for number in range(99):
+                    with opened(here / (name := f"{size}-{number}"), os.O_WRONLY | os.O_CREAT) as fd:
+                        os.write(fd, data := os.urandom(size))
+                    kept[name] = data
+        assert not saves(there)
+        assert not saves(mount_again(machines, "fresh"))
+        assert (here / "conf").read_text() == "precious"
+        assert sum(map(len, kept.values())) > 2 * MIB
+        for name, data in kept.items():
+            os.truncate(here / name, len(data) - 1000)
+            assert (there / name).read_bytes() == data[:-1000]
+            (here / name).unlink()
+    assert not saves(there)
+    record_of(machines.cluster, put=Record(int(time.time()) - 60))
+    upkeep_run.look(machines.cluster, machines.name(1), "gc")
+    eventually(lambda: saves(there))
+    assert (here / "conf").read_text() == "new\n"

@@ -1,0 +1,65 @@
+"""gc does not wait for its period while space is short."""
+
+import time
+from dataclasses import replace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from qunfs import cluster
+from qunfs.blocks.messages import Usage
+from qunfs.cluster.changing import set_quota
+from qunfs.cluster.times import SAFE_GRACE_S, parse_times
+from qunfs.daemons import upkeep_process, upkeep_run
+from qunfs.objects.contents import FRESH_NS
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.upkeep import records
+from qunfs.upkeep.collecting import collect
+from qunfs.upkeep.schedule import Record
+from qunfs.upkeep.shortage import Shortage, shortage_of
+from tests.upkeep.house import User
+from tests.upkeep.test_by_itself import record_of
+
+GIB = 1 << 30
+
+
+@pytest.fixture
+def made(tmp_path):
+    return cluster.create(tmp_path / "c", b=1, clients=1, contents="replicated")
+
+
+def test_a_liar_can_neither_invent_nor_hide_a_shortage(made):
+    made = replace(made, clients=(replace(made.client(), quota_bytes=2 * GIB),))
+    full, empty = Usage(0, 1, GIB, 0, GIB, {made.client().index: GIB}), Usage(0, 0, 0, GIB, GIB, {})
+    assert shortage_of(made, [full, *[empty] * 5]) == shortage_of(made, [full]) == Shortage()
+    assert shortage_of(made, [empty, *[full] * 5]) == Shortage(disks=True, quota=True)
+    assert shortage_of(made, [full._replace(free=GIB)] * 6) == Shortage(quota=True)
+
+
+@pytest.mark.parametrize(("grace", "full_s"), [("4s", 4), ("5h", 3600), ("1d", 3600), ("2d", 172_800)])
+def test_full_disks_cut_the_grace_no_further_than_is_safe(grace, full_s):
+    assert parse_times(f"gc_grace={grace}").full_grace_s == full_s
+    assert FRESH_NS + DEFAULT_LIMITS.client_time_window_ns < SAFE_GRACE_S * 10**9 / 2
+
+
+@pytest.mark.parametrize("has_quota", [False, True])
+def test_upkeep_looks_every_minute_once_there_is_a_quota(made, monkeypatch, has_quota):
+    job, slept = upkeep_process._Job(made, "client-1", "gc"), []
+    if has_quota:
+        set_quota(made.directory, "client-1", GIB)
+    monkeypatch.setattr(time, "sleep", slept.append)
+    job._sleep(600)
+    assert sum(slept) == (60 if has_quota else 600)
+
+
+@pytest.mark.parametrize(
+    ("shortage", "graces_s"), [(Shortage(), []), (Shortage(quota=True), [86400]), (Shortage(disks=True), [3600])]
+)
+def test_a_shortage_makes_gc_due_and_only_full_disks_cut_its_grace(house, monkeypatch, shortage, graces_s):
+    house.do(User.create, b"first")
+    monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=shortage))
+    monkeypatch.setattr(upkeep_run, "collect", runs := AsyncMock(wraps=collect))
+    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=Record(int(time.time()) - 60))
+    upkeep_run.look(house.cluster, "client-1", "gc")
+    assert [call.args[1] // 10**9 for call in runs.call_args_list] == graces_s
