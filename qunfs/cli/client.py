@@ -196,7 +196,7 @@ def quota(
 ) -> None:
     """Limit a client's replicated contents.
 
-    Beyond the limit its writes fail with EDQUOT.  Copies do not count; garbage does, until it is collected.
+    Beyond the limit its writes fail with EDQUOT.  Copies do not count; garbage does, until gc marks it.
 
     \b
     Example:
