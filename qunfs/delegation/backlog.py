@@ -37,11 +37,13 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "fresh", "load", "member", "since")
+    __slots__ = ("answer", "fresh", "is_barred", "load", "member", "since")
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
         self.load = load
+        self.is_barred = False
+        """Whether it is to be dropped at its turn."""
 
 
 class Backlog:
@@ -102,7 +104,9 @@ class Backlog:
             return self._same_chain(*self._sending)
         group, first = Group(), self.entries[0].member
         for entry in self.entries:
-            if not (_travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh)):
+            if entry.is_barred or not (
+                _travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh)
+            ):
                 break
         self._sequence += 1
         sending = (session, self._sequence, len(group.members))

@@ -4,7 +4,9 @@ from typing import Final
 
 import msgpack
 
+from qunfs.objects.attributes import parse_changes
 from qunfs.objects.codes import NAME_MAX, nfsstat3
+from qunfs.objects.rename import EXCHANGE
 from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
@@ -45,6 +47,23 @@ def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
         member.home,
         lease=member.lease,
     )
+
+
+def written_by(member: Operation) -> int | None:
+    """The file of which an update tells that it was written to."""
+    if member.method == "attr.setattr" and parse_changes(msgpack.unpackb(member.argument, use_list=False)[0]).wrote:
+        return member.home
+    return None
+
+
+def named_by(member: Operation) -> list[int]:
+    """The objects to which a rename or a link gives a new name."""
+    if member.method not in ("dir.rename", "dir.link"):
+        return []
+    argument = msgpack.unpackb(member.argument)
+    if member.method == "dir.link":
+        return [argument[0]]
+    return [argument[4], argument[5]] if argument[6] == EXCHANGE else [argument[4]]
 
 
 def describe(member: Operation) -> str:

@@ -6,7 +6,7 @@ from typing import Final
 import msgpack
 
 from qunfs.delegation.backlog import Backlog
-from qunfs.delegation.conflicts import describe, removed_by, status_of, under_another_name
+from qunfs.delegation.conflicts import describe, named_by, removed_by, status_of, under_another_name, written_by
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OutcomeUnknown, QunfsError, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
@@ -34,6 +34,8 @@ class Sender:
         """How many acknowledged updates did not take effect as they were."""
         self.spared: Final[set[int]] = set()
         """The objects of those that took no effect at all, and removed files to which others may have given a name."""
+        self.on_lost_writes: Callable[[int], None] | None = None
+        """Gets each file whose writes the replicas have refused to hear of."""
 
     def has_time(self, guess_s: float) -> bool:
         """Whether the backlog may grow, if each chain takes as long as the last one, or at first as is guessed."""
@@ -61,6 +63,14 @@ class Sender:
     def ended(self, call: Call, completion: Completion, now: float) -> bool:
         """Take in the outcome of a chain; whether replicas have answered as the holder did."""
         self._is_sending, self._chain_s = False, now - self._sent_at
+        agrees, entries = self._take_in(call, completion, now), self._backlog.entries
+        while entries and entries[0].is_barred:
+            self._lose(entries[0].member, "its file has lost bytes", "is dropped")
+            self._backlog.finish(1)
+            agrees = False
+        return agrees
+
+    def _take_in(self, call: Call, completion: Completion, now: float) -> bool:
         backlog, error = self._backlog, completion.error
         if isinstance(error, NoRoom | WrongClock):
             if isinstance(error, NoRoom):  # its sequence number is void
@@ -101,6 +111,12 @@ class Sender:
         self.refused += 1
         self.spared.update(member.objects)
         self._tell(f"{describe(member)} was acknowledged and {fate} ({why}); qunfs fsck finds what is left")
+        written = written_by(member)
+        if written is not None:  # it must not take the place of a good file
+            for entry in self._backlog.entries:
+                entry.is_barred = entry.is_barred or written in named_by(entry.member)
+            if self.on_lost_writes is not None:
+                self.on_lost_writes(written)
 
     def _put_off(self, error: QunfsError, now: float) -> None:
         if self.obstacle is None:

@@ -31,6 +31,7 @@ from qunfs.vfs.errors import GONE, StatusError, check
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.losses import Range, joined
 from qunfs.vfs.open_file import Basis, Handle, OpenFile
 from qunfs.vfs.replication import Replication
 
@@ -59,6 +60,8 @@ class FileData:
         self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
+        self._written: dict[OpenFile, list[Range]] = {}
+        """Where they have such writes."""
         self._bases = Bases(self._change_verifier)
         self._setting = Turns()
         """New writes wait for a SETATTR, whose guard a stream of them would never let hold."""
@@ -126,7 +129,15 @@ class FileData:
             if data:
                 self._keep_open(file)
 
-        await self._layer.write(handle, offset, data, begin)
+        where = (offset, offset + len(data))
+        try:
+            await self._layer.write(handle, offset, data, begin)
+        except EXPECTED as error:  # the client has told its program of success long ago
+            self._files.losses.note(file.object, error, [where])
+            raise
+        if data:
+            self._files.losses.replaced(file.object, *where)
+            self._written[file] = joined([*self._written.get(file, ()), where])
         written, change, failures = self._now(file), file.changes, self._failures
         if stable:
             await self._make_stable(file)
@@ -232,6 +243,7 @@ class FileData:
                 self._files.removed_elsewhere(file)
             else:
                 self._fail()
+                self._files.losses.note(file.object, error, self._written.get(file, ()))
                 self._let_go(file)
                 raise
         self._let_go(file)
@@ -243,6 +255,7 @@ class FileData:
             self._unstable[file] = trio.current_time()
 
     def _let_go(self, file: OpenFile) -> None:
+        self._written.pop(file, None)
         if self._unstable.pop(file, None) is not None:
             self._files.unpin(file)
 

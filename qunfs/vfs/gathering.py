@@ -55,6 +55,11 @@ class Gathering:
         """The objects of those that took no effect at all."""
         return () if self._client is None else self._client.holder.sender.spared
 
+    def tell_lost_writes(self, to: Callable[[int], None]) -> None:
+        """From now on, of each file whose commit is among those."""
+        if self._client is not None:
+            self._client.holder.sender.on_lost_writes = to
+
     def is_unsent(self, obj: int) -> bool:
         """Whether an object has gathered updates."""
         return self._client is not None and obj in self._client.holder.backlog.last_of

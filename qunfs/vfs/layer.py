@@ -58,6 +58,7 @@ class FileLayer:
             local if replication is None else ReplicatedContents(service, store, files, reports, local, replication)
         )
         reports.contents = self._contents
+        self._gathering.tell_lost_writes(lambda obj: files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO)))
         self._space = self._contents.space if isinstance(self._contents, ReplicatedContents) else None
         self._writes_never_wait = replication is None and files.kernel.orders_writes
 

@@ -58,7 +58,7 @@ class ReplicatedContents:
         files.stores.add(REPLICATED)
         self._roots = Roots(service, store, files, replication.vault)
         self._ahead = ReadAhead(replication.nursery)
-        self.space: Final = replication.gauge and Space(replication.gauge, files, self._spill)
+        self.space: Final = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
         """At most what the drafts hold; counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)

@@ -52,6 +52,18 @@ def remove(where: int, name: bytes, obj: int) -> Call:
     return _update("dir.remove", (where, name, obj), where, obj)
 
 
+def rename(where: int, name: bytes, obj: int, to_name: bytes, replaced: int) -> Call:
+    return _update("dir.rename", (where, name, where, to_name, obj, replaced, 0, None, False), where, obj, replaced)
+
+
+def wrote(obj: int, size: int) -> Call:
+    return _update("attr.setattr", (changes_of(sattr3(size=size, wrote=True, store=b"s" * 16)), None), obj)
+
+
+def take_over(obj: int) -> Call:
+    return _update("attr.setattr", (changes_of(sattr3(size=0, store=b"o" * 16)), None), obj)
+
+
 def chmod(obj: int, mode: int) -> Call:
     return _update("attr.setattr", (changes_of(sattr3(mode=mode)), None), obj)
 

@@ -22,7 +22,10 @@ from tests.delegation.calls import (
     lookup,
     mkdir,
     remove,
+    rename,
     stat,
+    take_over,
+    wrote,
 )
 from tests.delegation.stage import Actor, Stage
 
@@ -153,6 +156,23 @@ def test_a_refused_removal_is_told_and_spares_the_contents(stage: Stage, holder:
     assert successor.mode_of(DIR) == 0o550
     assert len(successor.log) == successor.client.sender.refused == 1
     assert not deleted
+
+
+@pytest.mark.parametrize("between", [[], [chmod(DIR, 0o770)]])
+def test_a_file_whose_commit_is_refused_gets_no_new_name(stage: Stage, holder: Actor, between: list) -> None:
+    holder.do(create(DIR, b"tmp"))
+    holder.flush()
+    for call in (wrote(NEW, 4), *between, link(NEW, DIR, b"also"), rename(DIR, b"tmp", NEW, b"file", FILE)):
+        assert holder.do(call).ok
+    holder.is_stopped = True
+    assert stage.other.do(take_over(NEW)).ok
+    successor, lost = holder.restart(), []
+    successor.client.sender.on_lost_writes = lost.append
+    successor.flush()
+    assert [successor.do(lookup(DIR, name)).ok for name in (b"tmp", b"also")] == [True, False]
+    assert successor.do(stat(FILE)).ok
+    assert successor.mode_of(DIR) == (0o770 if between else 0o777)
+    assert (lost, successor.client.sender.refused) == ([NEW], 3)
 
 
 def test_contents_go_after_the_removal(holder: Actor) -> None:
