@@ -61,6 +61,17 @@ def left_in(folder: Path) -> str | None:
     return f"{folder} holds {counted(count, 'unsent update')}: mount with it again before this machine restarts"
 
 
+def last_words(folder: Path) -> str | None:
+    """What to tell whoever has just ended the mount of a folder; None if the replicas have all that it acknowledged."""
+    from qunfs.vfs.refused import take_refused
+
+    left = left_in(folder)
+    if count := take_refused(folder):
+        refused = f"{counted(count, 'acknowledged update')} failed or got another name: see the mount's log"
+        return refused if left is None else f"{refused}; {left}"
+    return left
+
+
 def complaints(
     loaded: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:

@@ -26,8 +26,8 @@ def umount(
     Example:
       qunfs umount m
 
-    Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent,
-    2 wrong usage.
+    Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent
+    or were refused, 2 wrong usage.
     """
     from qunfs.admin import unsent
     from qunfs.host import mounts
@@ -41,5 +41,5 @@ def umount(
             seconds_max=wait,
             on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
         )
-    if folder is not None and (left := unsent.left_in(folder)):
+    if folder is not None and (left := unsent.last_words(folder)):
         raise LocalError(f"{mountpoint}: unmounted, but {left}")

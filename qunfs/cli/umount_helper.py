@@ -44,7 +44,7 @@ def helper(
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _PATIENCE_S):
         say(f"{NAME}: process {pids[0]} goes on; a bind mount or a container may still have {mountpoint}")
-    elif folder is not None and (left := unsent.left_in(folder)):
+    elif folder is not None and (left := unsent.last_words(folder)):
         say(f"{NAME}: {left}")
 
 

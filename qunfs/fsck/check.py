@@ -97,6 +97,8 @@ class Check:
             check.close()
         for fault in faults:
             fault.path = fault.path or book.path(fault.obj)
+        for obj in check.shortened[:FINDINGS_MAX]:
+            report.notes.append(f"{book.path(obj)} has lost an unsynced end in a power cut")
         report.contents = check.files
         report.faults += faults
 

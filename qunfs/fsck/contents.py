@@ -6,13 +6,14 @@ may want to see them first.  What is missing cannot be made again.
 
 import os
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
 from qunfs.fsck.findings import FINDINGS_MAX, Fate, Fault, Kind
 from qunfs.nfs.calls import query_call
-from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError
@@ -21,6 +22,7 @@ from qunfs.scan.namespace_database import Book
 from qunfs.scan.walk import SUPERUSER, attributes_in, replies
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.journal import JournalFile
+from qunfs.vfs.recovery import Found, compare, size_of
 
 ASIDE: Final = "lost+found"
 
@@ -39,6 +41,8 @@ class ContentsCheck:
         self._folder, self._core = folder, core
         self._store = open_folder(folder)
         self.files = 0
+        self.shortened: list[int] = []
+        """Files of which a power cut has taken an unsynced end.  That is no fault: they can be used."""
         try:
             if JournalFile(folder).backlog().entries:
                 raise LocalError(f"contents folder {folder} holds updates that its last mount has not sent: mount it")
@@ -51,7 +55,7 @@ class ContentsCheck:
         self._store.close()
 
     async def faults(self, book: Book) -> list[Fault]:
-        """Contents without a file, and files whose contents are missing."""
+        """Contents without a file, and files whose contents are missing or short."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
         for obj, path in self._contents():
@@ -96,24 +100,42 @@ class ContentsCheck:
         return found
 
     async def _missing(self, book: Book) -> list[Fault]:
-        query = "SELECT id FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
-        suspected = [obj for (obj,) in book.each(query, self._store.identity) if not self._has(obj)]
+        query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
+        suspected = [obj for obj, size in book.each(query, self._store.identity) if self._size(obj) < size]
         found = []
         for start in range(0, len(suspected), _TOGETHER):
             some = suspected[start : start + _TOGETHER]
             calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj in some]
             for obj, reply in zip(some, await replies(self._core, calls), strict=True):
                 attributes = None if reply is None else attributes_in(reply, obj)
-                if attributes is not None and attributes.size > 0 and attributes.store == self._store.identity:
-                    text = f"its {attributes.size} bytes should be in {self._folder}"
-                    found.append(Fault(Kind.NO_CONTENTS, obj, text=text))
+                if attributes is not None and attributes.store == self._store.identity:
+                    found += self._judge(attributes)
         return found
 
-    def _has(self, obj: int) -> bool:
+    def _judge(self, told: fattr3) -> list[Fault]:
+        with self._opened(told.fileid) as fd:
+            found, size = compare(self._store, told, fd), size_of(fd)
+        if found is Found.SHORTENED:
+            self.shortened.append(told.fileid)
+        if found is not Found.DAMAGED:
+            return []
+        if fd is None:
+            return [Fault(Kind.NO_CONTENTS, told.fileid, text=f"its {told.size} bytes should be in {self._folder}")]
+        text = f"{self._folder} has {size} of its {told.size} bytes: restore them, or truncate -s {size} FILE"
+        return [Fault(Kind.SHORT_CONTENTS, told.fileid, text=text)]
+
+    def _size(self, obj: int) -> int:
+        with self._opened(obj) as fd:
+            return size_of(fd)
+
+    @contextmanager
+    def _opened(self, obj: int) -> Iterator[int | None]:
         fd = self._store.open(obj)
-        if fd is not None:
-            os.close(fd)
-        return fd is not None
+        try:
+            yield fd
+        finally:
+            if fd is not None:
+                os.close(fd)
 
     def move_aside(self, faults: Sequence[Fault]) -> None:
         """Contents without a file go into a folder beside the others."""

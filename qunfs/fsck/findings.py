@@ -34,6 +34,8 @@ class Kind(StrEnum):
     """Local contents of what is no file, or another client's by now."""
     NO_CONTENTS = "file-without-contents"
     """A file whose contents should be here."""
+    SHORT_CONTENTS = "file-with-short-contents"
+    """A file of which the contents here have lost their end, and no power cut explains it."""
     LOST_BLOCKS = "file-with-lost-blocks"
     """A file with replicated contents of which a part is on no server, or makes no sense."""
     COPIES = "too-few-copies"

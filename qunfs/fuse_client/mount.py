@@ -115,6 +115,7 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (
+                store.syncing.running(),
                 gathering(client, mode, contents, store.identity) as gathered,
                 replicating(blocks, contents) as replication,
             ):

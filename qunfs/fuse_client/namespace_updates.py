@@ -3,6 +3,7 @@
 import errno
 import os
 import stat
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import pyfuse3
@@ -138,6 +139,7 @@ class NamespaceUpdates:
         name_new: bytes,
         flags: int,
         ctx: pyfuse3.RequestContext,
+        before_replacing: Callable[[int], Awaitable[None]] | None = None,
     ) -> None:
         if flags & ~_RENAME_FLAGS:
             raise pyfuse3.FUSEError(errno.EINVAL)
@@ -145,7 +147,9 @@ class NamespaceUpdates:
         source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
         moved, replaced = self._names.object_at(*source), self._names.hint(*target)
         with self._caches.changing(source, target, objects=(moved, replaced)):
-            result = await self._service.rename(self._credentials.of(ctx), *source, *target, flags, moved, replaced)
+            result = await self._service.rename(
+                self._credentials.of(ctx), *source, *target, flags, moved, replaced, before_replacing=before_replacing
+            )
             check(result.unfit or result.status)
             self._caches.renamed(source, target, flags, result, asked)
         self._cache.forget(result.moved)

@@ -268,7 +268,9 @@ class QunfsOperations(pyfuse3.Operations):
     ) -> None:
         if file := self._layer.outdated(self._names.object_at(parent_inode_new, name_new) or ABSENT):
             await self._layer.before_unlink(file, self._credentials.of(ctx))
-        await self._namespace.rename(parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx)
+        await self._namespace.rename(
+            parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx, self._layer.before_replacing
+        )
 
     # --- contents -----------------------------------------------------------------------------------------------------
 

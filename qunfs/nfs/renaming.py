@@ -4,6 +4,7 @@ When a directory gets another parent, the topology's generation is read first an
 method compares the generation, so that no two moves by correct clients can make a cycle together.
 """
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -35,6 +36,7 @@ class _Move:
     replaced: int | None
     parents: dict[int, int] = field(default_factory=dict)
     """Directories and their parents, as last seen on a way up."""
+    before_replacing: Callable[[int], Awaitable[None]] | None = None
 
     def way_up(self, at: int) -> list[int]:
         """The directories between one and the root, as last seen."""
@@ -67,12 +69,15 @@ class RenameProcedures(Procedures):
         flags: int = 0,
         hint: nfs_fh3 | None = None,
         to_hint: nfs_fh3 | None = None,
+        *,
+        before_replacing: Callable[[nfs_fh3], Awaitable[None]] | None = None,
     ) -> RENAME3res:
         """RENAME (RFC 1813, section 3.3.14); flags: 0, RENAME_NOREPLACE or RENAME_EXCHANGE.
 
         ``hint`` and ``to_hint``: the ids that the caller believes the names are bound to (``to_hint`` 0: to none).
+        ``before_replacing`` is called with each object that is about to take the name of another.
         """
-        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint)
+        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_replacing=before_replacing)
         refused = _refuse(move)
         if refused is not None:
             return RENAME3res(refused)
@@ -90,6 +95,10 @@ class RenameProcedures(Procedures):
             if refusal is not None:
                 return await self._unless_done(cred, move.from_dir, refusal)
         assert move.moved is not None and move.replaced is not None  # noqa: PT018 - looked up
+        if move.replaced and move.before_replacing is not None and move.flags != RENAME_NOREPLACE:
+            await move.before_replacing(move.moved)
+            if move.flags == RENAME_EXCHANGE:
+                await move.before_replacing(move.replaced)
         generation: int | None = None
         cycle = False
         climbs = move.climbs()

@@ -58,6 +58,7 @@ class FileData:
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         self._files = Files(contents, self._cache, gathering=gathering)
         self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
+        self.before_replacing: Final = self._layer.before_replacing
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
         self._written: dict[OpenFile, list[Range]] = {}

@@ -139,7 +139,10 @@ class Updates:
         service = self._once(call)
         (handle, name), (to_handle, to_name) = read_place(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
-        got = await service.rename(grant.credentials, grant.obj, name, self._access.beside(grant, to_handle), to_name)
+        to_dir = self._access.beside(grant, to_handle)
+        got = await service.rename(
+            grant.credentials, grant.obj, name, to_dir, to_name, before_replacing=self._data.before_replacing
+        )
         self._data.lost_link(got.replaced_attributes)
         status = got.unfit or got.status  # clients hand it to rename(2) as it is
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)

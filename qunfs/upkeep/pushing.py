@@ -28,8 +28,9 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.survey import Survey
 from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.contents import ContentStore, is_cut, is_marked, read_all
+from qunfs.vfs.contents import ContentStore, read_all
 from qunfs.vfs.journal import JournalFile
+from qunfs.vfs.recovery import Found, compare, size_of
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5
@@ -135,30 +136,32 @@ class _Push:
         attributes = (await self._service.getattr(SUPERUSER, obj)).obj_attributes
         if attributes is None or not self._may_be_here(attributes) or (fd is None and not attributes.store):
             return
-        if fd is not None:
-            attributes = await self._with_last_write(obj, attributes, os.fstat(fd))
-        elif attributes.size:
-            raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
+        attributes = await self._recovered(obj, attributes, fd)
         if not self._dry_run:
             await self._replace(obj, fd, attributes)
         self._pushed.files += 1
         self._pushed.bytes += attributes.size
 
-    async def _with_last_write(self, obj: int, known: fattr3, status: os.stat_result) -> fattr3:
-        """Record a write that a killed mount has not, as the next mount would."""
-        if not is_marked(status):
-            if status.st_size < known.size:
-                raise _Stays(f"the folder has {status.st_size} of its {known.size} bytes: restore or truncate it")
-            if status.st_size == known.size or is_cut(status):
-                return known
+    async def _recovered(self, obj: int, known: fattr3, fd: int | None) -> fattr3:
+        """Record what a kill or a power cut has left, as the next mount would."""
+        found, size = compare(self._store, known, fd), size_of(fd)
+        if found is Found.DAMAGED and fd is None:
+            raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
+        if found is Found.DAMAGED:
+            raise _Stays(f"the folder has {size} of its {known.size} bytes: restore or truncate it")
+        if found in (Found.AS_TOLD, Found.BEHIND):
+            return known
         if self._dry_run:
-            return known._replace(size=status.st_size)
-        mtime = max(status.st_mtime_ns, known.mtime)
-        new = sattr3(size=status.st_size, mtime=mtime, wrote=True, store=self._store.identity)
+            return known._replace(size=size)
+        new = sattr3(size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
+        if fd is not None and found is Found.AHEAD:
+            new = new._replace(mtime=max(os.fstat(fd).st_mtime_ns, known.mtime))
+        else:
+            new = new._replace(mode=known.mode)
         result = await self._service.setattr(Credentials(known.uid, known.gid), obj, new, known.ctime)
         _expect(result.status)
         assert result.obj_wcc.after is not None
-        self._total += status.st_size - known.size
+        self._total += size - known.size
         return result.obj_wcc.after
 
     async def _replace(self, obj: int, fd: int | None, attributes: fattr3) -> None:

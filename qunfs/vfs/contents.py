@@ -4,6 +4,7 @@
 
     FOLDER/store           the UUID; also the lock that keeps a second mount out
     FOLDER/cluster.id      whose it is: see belonging.py
+    FOLDER/power.json      when it has lost power: see power_cuts.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
 
@@ -13,6 +14,10 @@ a crash in between shows at the next open.
 
 Its executable bit, the *cut*, says that it is about to be as long as the attribute object says, which is told first,
 and was that long before: whatever is found behind that end after a crash is what was cut off, and no unreported write.
+
+Its *stamp*, an extended attribute where the disk has those, says how many bytes have been synced, and which ctime the
+attribute object had at the last sync or truncation.  No power cut explains fewer bytes, and replicas with an older
+ctime have forgotten something.
 
 Files of removed objects are emptied and kept for new ones: ext4 gives out no inode again that was freed in the last
 seconds, and where files come and go its search among those costs more than all the rest of a creation.  A file is
@@ -26,18 +31,25 @@ import fcntl
 import os
 import resource
 import stat
+import struct
 import uuid
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.power_cuts import PowerCuts
+from qunfs.vfs.syncing import Syncing
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
 _CUT_MODE: Final = _PLAIN_MODE | stat.S_IXUSR
 _OPEN_FLAGS: Final = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
+
+_STAMP_NAME: Final = "user.qunfs"
+_STAMP: Final = struct.Struct(">QQq")
+"""The object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
 
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
@@ -71,6 +83,8 @@ class ContentStore:
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
+            self.cuts: Final = PowerCuts(folder)
+            self.syncing: Final = Syncing(folder, self._path, self.cuts)
         except BaseException:
             os.close(self._lock_fd)
             raise
@@ -122,6 +136,7 @@ class ContentStore:
     def create(self, obj: int) -> int:
         """A descriptor of an object's contents, made empty when there are none yet."""
         path = self._path(obj)
+        self.syncing.changed(path.rpartition("/")[0])
         try:
             return self._create(path)
         except OSError as error:
@@ -136,6 +151,7 @@ class ContentStore:
         except FileNotFoundError:
             with contextlib.suppress(FileExistsError):
                 os.mkdir(os.path.dirname(path), mode=0o700)
+            self.syncing.changed(self._data)
             return self._create_in_folder(path)
 
     def _create_in_folder(self, path: str) -> int:
@@ -145,11 +161,13 @@ class ContentStore:
     def discard(self, obj: int) -> None:
         """Remove an object's contents, on which no descriptor may be open: what they were in may serve another."""
         path = self._path(obj)
+        self.syncing.removed(obj)
         if self._spares >= SPARES_MAX or not self._retire(path):
             _unlink(path)
 
     def detach(self, obj: int) -> None:
         """Remove an object's contents; descriptors of them stay good."""
+        self.syncing.removed(obj)
         _unlink(self._path(obj))
 
     # --- spare files ------------------------------------------------------------------------------------------------
@@ -270,6 +288,37 @@ def is_marked(status: os.stat_result) -> bool:
 def is_cut(status: os.stat_result) -> bool:
     """Whether contents that are longer than the attribute object says have an end that was to be cut off."""
     return bool(status.st_mode & stat.S_IXUSR)
+
+
+class Stamp(NamedTuple):
+    """What was so at the last sync or truncation of contents."""
+
+    synced: int = 0
+    ctime: int = 0
+
+
+def stamp(fd: int, obj: int, new: Stamp) -> None:
+    """Where it fails there is no stamp, which only tells less."""
+    try:
+        os.setxattr(fd, _STAMP_NAME, _STAMP.pack(obj, *new))
+    except OSError:
+        with contextlib.suppress(OSError):
+            os.removexattr(fd, _STAMP_NAME)
+
+
+def read_stamp(fd: int, obj: int) -> Stamp:
+    """Zeros if there is none."""
+    with contextlib.suppress(OSError, struct.error):
+        owner, synced, ctime = _STAMP.unpack(os.getxattr(fd, _STAMP_NAME))
+        if owner == obj:
+            return Stamp(synced, ctime)
+    return Stamp()
+
+
+def shorten(fd: int, obj: int, size: int, ctime: int) -> None:
+    """Cut off an end, as the attribute object with this ctime has it."""
+    stamp(fd, obj, Stamp(min(size, read_stamp(fd, obj).synced) if size else 0, ctime))
+    os.ftruncate(fd, size)
 
 
 def is_writable(fd: int) -> bool:

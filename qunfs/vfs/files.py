@@ -21,6 +21,7 @@ from qunfs.vfs.kernel import Kernel
 from qunfs.vfs.losses import Losses
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import OpenFile
+from qunfs.vfs.recovery import as_left
 
 T = TypeVar("T")  # a name of the release
 
@@ -195,6 +196,8 @@ class Files:
                 attributes = attributes._replace(size=size, used=size)
             if file.dirty and self.is_here(attributes):
                 attributes = _with_changes(file, attributes)
+        if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
+            attributes = as_left(self._contents, attributes)
         atime = self._atimes.get(obj)
         if atime is not None and atime > attributes.atime:
             attributes = attributes._replace(atime=atime)

@@ -21,6 +21,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
+from qunfs.vfs.refused import leave_refused, take_refused
 
 T = TypeVar("T")
 
@@ -49,6 +50,11 @@ class Gathering:
     def refused(self) -> int:
         """How many acknowledged updates did not take effect as they were."""
         return 0 if self._client is None else self._client.holder.sender.refused
+
+    @property
+    def untold(self) -> int:
+        """How many of them no fsync has failed for."""
+        return self.refused - self._reported
 
     @property
     def spared(self) -> Collection[int]:
@@ -86,7 +92,7 @@ class Gathering:
     async def sync(self) -> None:
         """The same, and EIO if they have refused some of it since the last call."""
         await self.flush()
-        if self.refused != self._reported:
+        if self.untold:
             self._reported = self.refused
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
@@ -125,6 +131,7 @@ class Gathering:
 async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes) -> AsyncIterator[Gathering]:
     """Use delegations and the journal of a locked contents folder within the block.  Raises LocalError."""
     journal = JournalFile(folder)
+    take_refused(folder)
     backlog = journal.backlog()
     if backlog.entries:
         if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
@@ -137,13 +144,15 @@ async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag:
         yield Gathering()
         return
     client.delegate(mode, tag, backlog)
+    gathered = Gathering(client, mode)
     try:
-        yield Gathering(client, mode)
+        yield gathered
     finally:
         seconds = FINAL_FLUSH_S if backlog.entries else RETURN_S
         with trio.move_on_after(seconds, shield=True), contextlib.suppress(QunfsError):
             await client.resign()
         is_kept = journal.close(backlog.close())
+        leave_refused(folder, gathered.untold + (0 if is_kept else len(backlog.entries)))
         if backlog.entries and is_kept:
             log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), folder)
         elif backlog.entries:

@@ -31,6 +31,9 @@ class Contents(Protocol):
     async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """SETATTR with a size, which also supersedes unreported changes."""
 
+    async def sync(self, file: OpenFile) -> None:
+        """Have what is in the folder survive a power cut.  Raises OSError, also if an earlier call has."""
+
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         """SETATTR that tells the replicas of the contents as they are here.  The lock is held."""
 

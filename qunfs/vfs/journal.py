@@ -2,11 +2,12 @@
 
 ::
 
-    qunfs mount journal 1 BOOT      a line: the format, and the machine's boot id or the word "sealed"
+    qunfs mount journal 1 CACHE     a line: the format, and the id of the disk's cache or the word "sealed"
     length, CRC-32, record ...      see qunfs/delegation/backlog.py
 
 A running mount never syncs it.  After a power cut it could hold updates that were done long ago, and sending them again
-would undo later ones.  So it counts only until the machine restarts, unless an ending mount has synced and sealed it.
+would undo later ones.  So it counts only until the machine restarts or the disk is mounted anew, unless an ending mount
+has synced and sealed it.  Earlier releases have the machine's boot id in the first line.
 """
 
 import contextlib
@@ -21,8 +22,10 @@ from typing import Final
 
 import msgpack
 
+from qunfs.base.paths import sync_directory
 from qunfs.delegation.backlog import Backlog
 from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.vfs.power_cuts import boot_id, cache_id
 
 log = logging.getLogger(__name__)
 
@@ -36,15 +39,11 @@ _HEAD: Final = struct.Struct(">II")
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
-def _boot() -> bytes:
-    return Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
-
-
 class JournalFile:
     """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is gathered."""
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / NAME
+        self._path, self._cache = folder / NAME, cache_id(folder).encode()
         self._fd: int | None = None
         self._is_sealed = False
 
@@ -59,10 +58,13 @@ class JournalFile:
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
         self._is_sealed = line == FORMAT + _SEALED
-        if not self._is_sealed and line != FORMAT + _boot():
+        if not self._is_sealed and line not in (FORMAT + self._cache, FORMAT + boot_id().encode()):
             if not _UNSYNCED.fullmatch(line):
                 raise self._damaged()
-            log.warning("%s is from before the machine restarted: the last changes before that may be lost", self._path)
+            log.warning(
+                "%s is from before the machine restarted or its disk was mounted: the last changes may be lost",
+                self._path,
+            )
             return Backlog(self)
         records = self._records(data)
         try:
@@ -103,14 +105,14 @@ class JournalFile:
         try:
             fd = None
             if records:
-                fd = self._replace(FORMAT + (_SEALED if seal else _boot()) + b"\n", records, seal)
+                fd = self._replace(FORMAT + (_SEALED if seal else self._cache) + b"\n", records, seal)
             elif self._path.exists():
                 self._path.unlink()
             if self._fd is not None:
                 os.close(self._fd)
             self._fd = fd
             if seal or self._is_sealed:  # a sealed journal must not come back after a power cut
-                self._sync_folder()
+                sync_directory(self._path.parent)
             self._is_sealed = seal
         except OSError as error:
             log.warning("%s cannot be written: %s", self._path, error.strerror)
@@ -133,13 +135,6 @@ class JournalFile:
                 new.unlink()
             raise
         return fd
-
-    def _sync_folder(self) -> None:
-        fd = os.open(self._path.parent, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
 
     def close(self, records: Sequence[bytes]) -> bool:
         """Leave these records for the next mount, durably; whether the disk took them."""

@@ -11,8 +11,6 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
-import trio
-
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import QunfsError
@@ -60,6 +58,8 @@ class FileLayer:
         reports.contents = self._contents
         self._gathering.tell_lost_writes(lambda obj: files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO)))
         self._space = self._contents.space if isinstance(self._contents, ReplicatedContents) else None
+        if on_lost_writes is None:
+            store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
 
     def statvfs(self) -> os.statvfs_result:
@@ -250,8 +250,7 @@ class FileLayer:
     async def fsync(self, handle: Handle) -> None:
         """fsync(2): make contents durable, tell the attribute object, and wait for all queued updates."""
         file = handle.file
-        if file.local.fd is not None and not file.removed:
-            await trio.to_thread.run_sync(os.fsync, file.local.fd)
+        await self._contents.sync(file)
         await self.report(file)
         self._contents.tell_loss(file)
         await self._gathering.sync()
@@ -259,10 +258,32 @@ class FileLayer:
     async def sync(self, file: OpenFile) -> None:
         """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
         async with file.lock:
-            if file.local.fd is not None and not file.removed:
-                await trio.to_thread.run_sync(os.fsync, file.local.fd)
+            await self._contents.sync(file)
             await self._reports.report(file)
         self._contents.tell_loss(file)
+
+    async def before_replacing(self, obj: int) -> None:
+        """A file is about to take the name of another.  A power cut must leave one of them, so it is synced first."""
+        file = self._files.find(obj)
+        if not (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
+            return
+        with self._files.using(obj) as file:
+            if file.local.fd is not None:
+                await self.sync(file)
+                return
+            fd = self._store.open(obj)
+            if fd is not None:
+                try:
+                    await self._store.syncing.sync(obj, fd)
+                finally:
+                    os.close(fd)
+
+    async def _report_local(self) -> None:
+        """After a power cut the replicas' word counts, so they must not be far behind a file that stays open."""
+        for file in self._files.all():
+            if file.users and file.local.fd is not None:
+                with self._files.using(file.object), suppress(StatusError, OSError, QunfsError):  # close says why
+                    await self.report(file)
 
     async def release(self, handle: Handle) -> None:
         """The last descriptor of a handle was closed."""

@@ -8,18 +8,30 @@ import errno
 import logging
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-
-import trio
 
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.contents import ContentStore, is_cut, is_marked, is_writable, mark, mark_cut, read_all, unmark, write_all
+from qunfs.vfs.contents import (
+    ContentStore,
+    Stamp,
+    is_marked,
+    is_writable,
+    mark,
+    mark_cut,
+    read_all,
+    shorten,
+    stamp,
+    unmark,
+    write_all,
+)
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.recovery import Found, compare, size_of
 from qunfs.vfs.reports import Reports
 
 log = logging.getLogger(__name__)
@@ -37,7 +49,7 @@ class LocalContents:
         on_lost_writes: Callable[[], None] | None = None,
     ) -> None:
         self._service, self._store, self._files, self._reports = service, store, files, reports
-        self._kernel = files.kernel
+        self._kernel, self._syncing = files.kernel, store.syncing
         self.on_lost_writes = on_lost_writes
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -55,7 +67,7 @@ class LocalContents:
                 self._kernel.invalidate(file.object)
 
     async def load(self, file: OpenFile, kept: int | None = None) -> None:
-        """Look for the contents; if a crash left them ahead of the attribute object, tell it now.
+        """Look for the contents; if a crash left them different from the attribute object, have the two agree.
 
         ``kept``: how much of them is wanted, if somebody is about to cut off the rest.
         """
@@ -64,69 +76,59 @@ class LocalContents:
         async with file.lock:
             if file.local.loaded:
                 return
-            fd = self._open_contents(file) if self._files.is_here(file.known) else None
-            self._require_whole(file, fd, kept)
+            fd, found = self._open_contents(file) if self._files.is_here(file.known) else _elsewhere(file)
+            _require_whole(file, fd, found, kept)
             file.local.fd = fd
             file.local.loaded = True
             if fd is not None:
-                status = os.fstat(fd)
-                file.local.marked, file.local.cut = is_marked(status), is_cut(status)
+                file.local.marked, file.local.cut = is_marked(os.fstat(fd)), found is Found.BEHIND
                 file.local.reads_only = not is_writable(fd)
-                await self._mend(file, status)
+            if found is Found.SHORTENED:
+                await self._accept_loss(file)
+            elif fd is not None and found in (Found.AHEAD, Found.DAMAGED):
+                await self._mend(file, os.fstat(fd))
 
-    def _require_whole(self, file: OpenFile, fd: int | None, kept: int | None) -> None:
-        """Refuse contents with EIO that are missing, or shorter than they were: a mount only ever leaves longer ones.
-
-        ``kept``: as for :meth:`load`.
-        """
-        size = file.known.size
-        wanted = size if kept is None else min(size, kept)
-        if fd is None:
-            if wanted == 0:
-                return
-            log.error(
-                "contents of object %x (%d bytes) are missing from the contents folder: restore or truncate them",
-                file.object,
-                size,
-            )
-            raise StatusError(nfsstat3.NFS3ERR_IO)
-        status = os.fstat(fd)
-        if is_marked(status) or status.st_size >= wanted:
-            return
-        os.close(fd)
-        log.error(
-            "contents of object %x have %d bytes and had %d: the disk has lost the rest, most likely in a power cut; "
-            "restore them, or keep what there is: truncate -s %d FILE",
-            file.object,
-            status.st_size,
-            size,
-            status.st_size,
-        )
-        raise StatusError(nfsstat3.NFS3ERR_IO)
-
-    def _open_contents(self, file: OpenFile) -> int | None:
-        """A descriptor of the contents, without an end that a mount had not cut off yet when it was killed."""
-        fd = self._store.open(file.object)
-        if fd is None:
-            return None
+    def _open_contents(self, file: OpenFile) -> tuple[int | None, Found]:
+        """A descriptor of the contents, and how they are: behind the attribute object only on a read-only disk."""
+        fd, known = self._store.open(file.object), file.known
         try:
-            status = os.fstat(fd)
-            if is_cut(status) and is_writable(fd):
-                if status.st_size > file.known.size:
+            found = compare(self._store, known, fd)
+            if fd is not None and found is Found.BEHIND and is_writable(fd):
+                if size_of(fd) > known.size:
                     log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
-                    os.ftruncate(fd, file.known.size)
+                    shorten(fd, file.object, known.size, known.ctime)
                 unmark(fd)
+                self._syncing.changed(file.object)
+                found = Found.AS_TOLD
         except BaseException:
-            os.close(fd)
+            if fd is not None:
+                os.close(fd)
             raise
-        return fd
+        return fd, found
+
+    async def _accept_loss(self, file: OpenFile) -> None:
+        """Tell the attribute object the size that a power cut has left, and change nothing else."""
+        known, size = file.known, size_of(file.local.fd)
+        log.warning(
+            "object %x: a power cut has cost its last %d bytes, which were not synced; it has %d now",
+            file.object,
+            known.size - size,
+            size,
+        )
+        new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
+        file.local.mending = True
+        try:
+            await self.commit(file, new, _owner(file), known.ctime)
+            file.settle(file.changes)
+        except (StatusError, OperationRefused) as error:  # this mount shows what it has, and the next open tries again
+            log.warning("object %x: recording its size failed with %s", file.object, error)
+        finally:
+            file.local.mending = False
+        self._kernel.invalidate(file.object)
 
     async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
-        if file.local.cut or (not file.local.marked and status.st_size == file.known.size):
-            return
         log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
-        owner = Credentials(file.known.uid, file.known.gid)
-        file.note_change(owner, max(status.st_mtime_ns, file.known.mtime))
+        file.note_change(_owner(file), max(status.st_mtime_ns, file.known.mtime))
         file.local.mending, file.local.mended_from = True, file.known.size
         try:
             await self.sync_before_growing(file)
@@ -195,17 +197,19 @@ class LocalContents:
             if file.removed:
                 self._files.detach(file.object)
         file.local.loaded = True
+        if not file.removed:
+            self._syncing.changed(file.object)
         return file.local.fd
 
     def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
         """Open the contents, if there are any; EROFS if they still can only be read."""
-        fd = self._open_contents(file)
+        fd, found = self._open_contents(file)
         if (fd is None and file.local.reads_only) or (fd is not None and not is_writable(fd)):
             if fd is not None:
                 os.close(fd)
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))
         if not file.local.loaded:
-            self._require_whole(file, fd, kept)
+            _require_whole(file, fd, found, kept)
         file.local.close()
         file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
         file.local.marked = fd is not None and is_marked(os.fstat(fd))
@@ -215,6 +219,9 @@ class LocalContents:
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         asked = self._files.cache.now()
         file.local.telling = True
+        if new.wrote and file.local.rewritten:  # as ext4 does: the old bytes are gone, so the new ones must not linger
+            file.local.rewritten = False
+            self._syncing.soon(file.object)
         setattr_ = partial(self._service.setattr, who, file.object, new, guard)
         shrinks = new.size is not None and new.size < file.known.size  # contents are cut next, which cannot be undone
         result = await (self._files.gathering.for_good(file.object, setattr_) if shrinks else setattr_())
@@ -230,21 +237,32 @@ class LocalContents:
     def tell_loss(self, file: OpenFile) -> None:
         """The commit itself fails when writes are lost."""
 
+    async def sync(self, file: OpenFile) -> None:
+        async with file.local.syncing:  # a disk tells only one of those who sync that it has lost something
+            fd, ctime = file.local.fd, file.known.ctime
+            if fd is None or file.removed:
+                return
+            size = size_of(fd)
+            try:
+                await self._syncing.sync(file.object, fd)
+            except OSError as error:
+                name_contents(error, file)
+                if self.on_lost_writes is not None:  # the writers send them again
+                    self.on_lost_writes()
+                    self._syncing.failed.discard(file.object)
+                raise
+            if (file.local.fd, file.known.ctime) == (fd, ctime):  # not truncated meanwhile
+                stamp(fd, file.object, Stamp(size, ctime))
+
     async def sync_before_growing(self, file: OpenFile) -> None:
         """A size is about to be told that was raised by a truncation, or left by a killed process."""
-        if self.on_lost_writes is None or file.local.fd is None:
-            return
-        try:
-            await trio.to_thread.run_sync(os.fsync, file.local.fd)
-        except OSError:
-            self.on_lost_writes()
-            raise
+        if self.on_lost_writes is not None:
+            await self.sync(file)
 
     async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """Contents grow before the attribute object knows and shrink after: a refusal must lose nothing.
 
-        If the mount is killed in between, the note of the cut has the next open cut them; without it, since there were
-        unreported changes as well, the next open records all of them.
+        If the mount is killed in between, the note of the cut has the next open cut them.
         """
         size = new.size or 0
         if size > 0:
@@ -259,12 +277,15 @@ class LocalContents:
             else:
                 fd = self._descriptor(file, kept=size)
                 before = os.fstat(fd).st_size
+            if size < before:
+                await self._report_before_cut(file, before)
+                fd = file.local.fd
             changes = file.changes
             if fd is not None and size > before:
                 os.ftruncate(fd, size)
             if (
                 fd is not None
-                and size < before == file.known.size
+                and size < before <= file.known.size
                 and not (file.dirty or file.local.marked or file.removed)
             ):
                 mark_cut(fd)
@@ -282,13 +303,27 @@ class LocalContents:
                 self._cut(file, file.local.fd, size, who)
             file.settle(changes)
 
+    async def _report_before_cut(self, file: OpenFile, size: int) -> None:
+        """The note of a cut cannot tell an end that is to go from unreported writes, so there must be none."""
+        if not (file.dirty or file.removed or file.local.cut) and (file.local.marked or size > file.known.size):
+            file.note_change(_owner(file), self._files.now_ns())
+        if file.dirty:
+            await self.sync_before_growing(file)
+        with suppress(StatusError):  # the truncation may succeed all the same, and supersedes them
+            await self._reports.report(file)
+
     def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
         """Have contents as long as the attribute object says by now; if they cannot be, it must hear of it."""
         try:
-            os.ftruncate(fd, size)
+            shorten(fd, file.object, size, file.known.ctime)
         except OSError:
             file.note_change(who, self._files.now_ns())
             raise
+        if not file.removed:
+            self._syncing.changed(file.object)
+        if size == 0:
+            file.local.rewritten = True
+            self._syncing.failed.discard(file.object)
 
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
@@ -309,6 +344,38 @@ class LocalContents:
                 unmark(file.local.fd)
                 file.local.cut = False
             raise
+
+
+def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | None) -> None:
+    """Refuse damaged contents with EIO, and close them.  ``kept``: as for :meth:`LocalContents.load`."""
+    if found is not Found.DAMAGED or (kept is not None and kept <= size_of(fd)):
+        return
+    if fd is None:
+        log.error(
+            "contents of object %x (%d bytes) are missing from the contents folder: restore or truncate them",
+            file.object,
+            file.known.size,
+        )
+    else:
+        size = size_of(fd)
+        os.close(fd)
+        log.error(
+            "contents of object %x have %d bytes and had %d: the disk has lost the rest, or the folder is an old copy; "
+            "restore them, or keep what there is: truncate -s %d FILE",
+            file.object,
+            size,
+            file.known.size,
+            size,
+        )
+    raise StatusError(nfsstat3.NFS3ERR_IO)
+
+
+def _elsewhere(file: OpenFile) -> tuple[None, Found]:
+    return None, Found.DAMAGED if file.known.size else Found.AS_TOLD
+
+
+def _owner(file: OpenFile) -> Credentials:
+    return Credentials(file.known.uid, file.known.gid)
 
 
 def _shows_in_size(file: OpenFile, offset: int) -> bool:

@@ -14,7 +14,7 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
-from qunfs.vfs.contents import unmark
+from qunfs.vfs.contents import shorten, unmark
 from qunfs.vfs.errors import StatusError
 
 SUPERUSER: Final = Credentials(0, 0)
@@ -39,6 +39,10 @@ class LocalState:
     """The size that the attribute object had when they were found."""
     telling: bool = False
     """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
+    rewritten: bool = False
+    """Whether the contents were emptied, and no write has been reported since."""
+    syncing: CheapLock = field(default_factory=CheapLock)
+    """Held during an fsync."""
 
     def close(self) -> None:
         """Give up the descriptor."""
@@ -146,7 +150,7 @@ class OpenFile:
         fd = self.local.fd
         if self.local.cut and fd is not None and not self.dirty and os.fstat(fd).st_size > self.known.size:
             with suppress(OSError):  # as long as the disk is read-only
-                os.ftruncate(fd, self.known.size)
+                shorten(fd, self.object, self.known.size, self.known.ctime)
 
     def lose_contents(self) -> None:
         """The contents are another store's now: what was written here counts no more."""

@@ -205,6 +205,9 @@ class ReplicatedContents:
 
     # --- telling the attribute object -------------------------------------------------------------------------------
 
+    async def sync(self, file: OpenFile) -> None:
+        await self._local.sync(file)
+
     def tell_loss(self, file: OpenFile) -> None:
         if file.replicated is not None and file.replicated.has_lost_writes:
             file.replicated.has_lost_writes = False

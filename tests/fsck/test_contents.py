@@ -6,7 +6,9 @@ import pytest
 
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.vfs import power_cuts
 from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.power_cuts import PowerCuts
 from tests.fsck.conftest import Bench
 from tests.nfs.conftest import ROOT_USER
 
@@ -86,6 +88,22 @@ async def test_missing_contents_are_told_of_and_nothing_is_truncated(
         ("file-without-contents", "/a/g", "left")
     ]
     assert (await bench.stat(tree["g"])).size == 5
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
+    bench: Bench, tree: dict[str, int], folder: Folder, monkeypatch: pytest.MonkeyPatch, is_cut: bool
+) -> None:
+    await written(bench, tree["g"], 5, folder.identity)
+    folder.put(tree["g"], b"hel")
+    PowerCuts(folder.path).note(0 if is_cut else None)
+    monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
+    report = await bench.check(contents=folder.path, repair=True)
+    faults = [(fault.kind.value, fault.path, fault.fate.value) for fault in report.faults]
+    if is_cut:
+        assert (faults, report.notes) == ([], ["/a/g has lost an unsynced end in a power cut"])
+    else:
+        assert (faults, report.notes) == ([("file-with-short-contents", "/a/g", "left")], [])
 
 
 async def test_what_is_not_named_like_contents_is_nobodys(bench: Bench, tree: dict[str, int], folder: Folder) -> None:

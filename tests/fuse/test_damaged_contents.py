@@ -13,7 +13,7 @@ from tests.fuse.crashes import content_file
 
 
 @pytest.mark.parametrize("left", [0, 4])
-def test_contents_that_a_power_cut_has_shortened(mounter, namespace, left):
+def test_contents_that_are_short_without_a_power_cut(mounter, namespace, left):
     mount = mounter(namespace)
     (mount.path / "f").write_bytes(b"0123456789")
     assert mount.unmount() == 0

@@ -88,17 +88,18 @@ class Killed(BaseException):
 
 
 class DyingService(MetadataService):
-    """A service whose next SETATTR with a size is the last thing that happens."""
+    """A service whose next truncation is the last thing that happens."""
 
     dies: str = ""
 
     async def setattr(self, cred, object, new_attributes, guard=None, **more):
-        if self.dies == "before" and new_attributes.size is not None:
+        truncates = new_attributes.size is not None and not new_attributes.wrote
+        if self.dies == "before" and truncates:
             raise Killed
         result = await super().setattr(cred, object, new_attributes, guard, **more)
-        if self.dies == "after" and new_attributes.size is not None:
+        if self.dies == "after" and truncates:
             raise Killed
-        if self.dies == "unheard" and new_attributes.size is not None:
+        if self.dies == "unheard" and truncates:
             raise OperationGivenUp
         return result
 
@@ -180,18 +181,20 @@ async def test_killed_when_it_was_all_but_over(machine, monkeypatch):
     assert not machine.cut()
 
 
-@pytest.mark.parametrize("dies", ["before", "after"])
-async def test_unreported_writes_are_not_taken_for_an_end_to_cut_off(machine, dies):
-    """All of it is recorded then: the truncation did not return."""
+@pytest.mark.parametrize("by_earlier_mount", [False, True])
+@pytest.mark.parametrize(("dies", "size", "left"), [("before", 15, 20), ("after", 15, 15), ("after", 0, 0)])
+async def test_with_unreported_writes_it_has_happened_or_not(machine, dies, size, left, by_earlier_mount):
     obj = await machine.make()
     fh = await machine.open(obj)
     await machine.handlers.write(fh, 10, b"abcdefghij")
+    if by_earlier_mount:
+        machine.mount()
+        fh = None
     machine.service.dies = dies
     with pytest.raises(Killed):
-        await machine.truncate(obj, 15, fh)
-    assert not machine.cut()
+        await machine.truncate(obj, size, fh)
     machine.mount()
-    assert await machine.seen(obj) == (20, OLD + b"abcdefghij")
+    assert await machine.seen(obj) == (left, (OLD + b"abcdefghij")[:left])
 
 
 async def test_a_write_in_the_meantime_is_recorded(machine):

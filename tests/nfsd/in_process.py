@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import stat
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -43,6 +44,8 @@ class Disk:
 
     def fsync(self, fd):
         status = os.fstat(fd)
+        if stat.S_ISDIR(status.st_mode):
+            return
         if self.while_syncing:
             self.while_syncing.pop(0)()
         self._synced[status.st_ino] = status.st_size

@@ -1,0 +1,101 @@
+"""``FOLDER/power.json``: whether the disk of a contents folder has lost power, and which writes that can have cost.
+
+A running mount keeps there since when it has unsynced writes, and in which cache they are.  Who finds that note, and
+another cache, knows that they may be lost.  Files are compared with the replicas only when they are used, so the spans
+of time are kept.
+"""
+
+import json
+import logging
+import os
+import time
+import uuid
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
+from qunfs.nfs.types import fattr3
+
+log = logging.getLogger(__name__)
+
+NAME: Final = "power.json"
+_FORMAT: Final = 1
+_SPANS_MAX: Final = 64
+
+
+def boot_id() -> str:
+    """Changes when the machine restarts."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+
+
+def cache_id(folder: Path) -> str:
+    """A UUID that stays the same for as long as the kernel remembers what was written to a folder and not synced.
+
+    A disk can lose power without its machine.  Then it is mounted anew, for which ext4, XFS and F2FS make a new
+    directory in /sys/fs.  Unlike the id of a mount, that is the same in every container.
+    """
+    mounted: list[int] = []
+    with suppress(OSError):
+        device = folder.stat().st_dev
+        name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
+        paths = [Path("/sys/fs", kind, name) for kind in ("ext4", "xfs", "f2fs")]
+        mounted = [path.stat().st_ino for path in paths if path.exists()]
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{boot_id()} {mounted}"))
+
+
+class PowerCuts:
+    """Those of a folder whose lock the caller holds."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path, self._cache = folder / NAME, cache_id(folder)
+        self.spans: list[tuple[int, int]] = []
+        """For each cut, from the last time when all was synced until the folder was opened again, in nanoseconds."""
+        self.was_left_synced = False
+        """Whether the last mount is known to have ended in order."""
+        self.is_new = False
+        """Whether there has been a cut since the last mount began."""
+        try:
+            self._read()
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError, LookupError) as error:
+            log.warning("%s cannot be read (%s): what a power cut has shortened counts as damaged", self._path, error)
+
+    def _read(self) -> None:
+        note = json.loads(read_small(self._path))
+        if note["format"] != _FORMAT:
+            raise ValueError("another release has made it")
+        if note["inode"] != self._path.stat().st_ino:  # a copy of a folder lacks writes for another reason
+            return
+        spans = [(int(since), int(until)) for since, until in note["cuts"]]
+        self.was_left_synced = note["since"] is None
+        if not self.was_left_synced and note["cache"] != self._cache:
+            spans.append((int(note["since"]), time.time_ns()))
+            self.is_new = True
+        self.spans = spans[-_SPANS_MAX:]
+
+    def note(self, since: int | None) -> None:
+        """Writes from this time on may be unsynced; None: none are, and the mount ends.  Raises OSError."""
+        with replacing(self._path, "draft") as draft:
+            draft.unlink(missing_ok=True)
+            with draft.open("x") as file:
+                give_to_owner(draft)
+                inode = os.fstat(file.fileno()).st_ino
+                note = {"format": _FORMAT, "inode": inode, "cache": self._cache, "since": since, "cuts": self.spans}
+                print(json.dumps(note), file=file, flush=True)
+                os.fsync(file.fileno())
+        sync_directory(self._path.parent)
+
+    def may_have_struck(self, told: fattr3, contents: os.stat_result | None) -> bool:
+        """Whether a file was changed shortly before a cut, and its contents, if it has any, have been left alone since.
+
+        A rename moves the ctime out of the span and utimes(2) the mtime, so any of the times will do.
+        """
+        times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
+        return any(
+            since <= told.ctime
+            and (contents is None or contents.st_ctime_ns < until)
+            and any(since <= each < until for each in times)
+            for since, until in self.spans
+        )

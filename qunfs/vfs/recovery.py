@@ -1,0 +1,71 @@
+"""Contents and their attribute object are on different disks.  Where the two differ, this decides which is right."""
+
+import os
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final
+
+from qunfs.nfs.types import fattr3
+from qunfs.vfs.contents import ContentStore, is_cut, is_marked, read_stamp
+
+_TICK_NS: Final = 10_000_000
+"""How far the time of a write on the disk may be ahead of that in its report."""
+
+
+class Found(Enum):
+    """How contents are, compared with what the attribute object says."""
+
+    AS_TOLD = auto()
+    AHEAD = auto()
+    """They have changes that the replicas have not heard of, or have forgotten."""
+    BEHIND = auto()
+    """They still have an end that was cut off, or the mark of a change that has been told."""
+    SHORTENED = auto()
+    """A power cut has taken an end that was never synced."""
+    DAMAGED = auto()
+    """They are short or missing, and nothing explains it."""
+
+
+def compare(store: ContentStore, told: fattr3, fd: int | None) -> Found:
+    """Of contents that no mount is changing; ``fd`` is None if there are none."""
+    if fd is None:
+        if told.size == 0:
+            return Found.AS_TOLD
+        return Found.SHORTENED if store.cuts.may_have_struck(told, None) else Found.DAMAGED
+    status = os.fstat(fd)
+    if is_cut(status) and status.st_size >= told.size:
+        return Found.BEHIND
+    if status.st_size == told.size and not is_marked(status):
+        return Found.AS_TOLD
+    stamp = read_stamp(fd, told.fileid)
+    if status.st_size < min(stamp.synced, told.size):
+        return Found.DAMAGED
+    if stamp.ctime > told.ctime:
+        return Found.AHEAD
+    is_struck = store.cuts.may_have_struck(told, status)
+    if status.st_size < told.size:
+        return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED
+    # After a kill, contents are as they were left.  After a cut they may be older than what the replicas were told.
+    is_older = is_struck and told.store and stamp.ctime < told.ctime and status.st_mtime_ns <= told.ctime + _TICK_NS
+    return Found.BEHIND if is_older else Found.AHEAD
+
+
+def as_left(store: ContentStore, told: fattr3) -> fattr3:
+    """Attributes with the size that a power cut has left: programs must not plan with more before they open a file."""
+    if not told.size or told.store != store.identity or told.ctime < store.cuts.spans[0][0]:
+        return told
+    fd = None
+    with suppress(OSError):  # the open is going to say why
+        try:
+            fd = store.open(told.fileid)
+            if compare(store, told, fd) is Found.SHORTENED:
+                return told._replace(size=size_of(fd), used=size_of(fd))
+        finally:
+            if fd is not None:
+                os.close(fd)
+    return told
+
+
+def size_of(fd: int | None) -> int:
+    """Missing contents have no bytes."""
+    return 0 if fd is None else os.fstat(fd).st_size
