@@ -114,7 +114,7 @@ class ContentsCheck:
 
     def _judge(self, told: fattr3) -> list[Fault]:
         with self._opened(told.fileid) as fd:
-            found, size = compare(self._store, told, fd), size_of(fd)
+            found, size = compare(self._store, told, fd)
         if found is Found.SHORTENED:
             self.shortened.append(told.fileid)
         if found is not Found.DAMAGED:

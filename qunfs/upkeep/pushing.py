@@ -30,7 +30,7 @@ from qunfs.upkeep.survey import Survey
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, read_all
 from qunfs.vfs.journal import JournalFile
-from qunfs.vfs.recovery import Found, compare, size_of
+from qunfs.vfs.recovery import Found, compare
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5
@@ -144,7 +144,7 @@ class _Push:
 
     async def _recovered(self, obj: int, known: fattr3, fd: int | None) -> fattr3:
         """Record what a kill or a power cut has left, as the next mount would."""
-        found, size = compare(self._store, known, fd), size_of(fd)
+        found, size = compare(self._store, known, fd)
         if found is Found.DAMAGED and fd is None:
             raise _Stays("its contents are missing from the folder: restore, truncate or remove it")
         if found is Found.DAMAGED:

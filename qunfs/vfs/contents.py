@@ -340,8 +340,8 @@ def read_all(fd: int, size: int, offset: int) -> bytes:
     return data
 
 
-def write_all(fd: int, data: bytes, offset: int) -> None:
-    """Write all of the data, as the kernel expects of a FUSE write.
+def write_all(fd: int, data: bytes, offset: int) -> int:
+    """Write all of the data, as the kernel expects of a FUSE write; where the end was before.
 
     If that fails, for lack of room most likely, nothing is left behind the old end: whoever appends is told that it has
     failed, and goes on from there.
@@ -355,3 +355,4 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
         if os.lseek(fd, 0, os.SEEK_END) > end:
             os.ftruncate(fd, end)
         raise
+    return end

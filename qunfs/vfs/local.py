@@ -33,6 +33,7 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.recovery import Found, compare, size_of
 from qunfs.vfs.reports import Reports
+from qunfs.vfs.tails import note_append
 
 log = logging.getLogger(__name__)
 
@@ -92,13 +93,17 @@ class LocalContents:
         """A descriptor of the contents, and how they are: behind the attribute object only on a read-only disk."""
         fd, known = self._store.open(file.object), file.known
         try:
-            found = compare(self._store, known, fd)
-            if fd is not None and found is Found.BEHIND and is_writable(fd):
-                if size_of(fd) > known.size:
-                    log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
-                    shorten(fd, file.object, known.size, known.ctime)
-                unmark(fd)
+            found, size = compare(self._store, known, fd)
+            if fd is not None and is_writable(fd) and (found is Found.BEHIND or size < size_of(fd)):
                 self._syncing.changed(file.object)
+                if found is not Found.BEHIND:  # zeros in the place of an append
+                    mark(fd)
+                    os.ftruncate(fd, size)
+                    return fd, found
+                if size < size_of(fd):
+                    log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
+                    shorten(fd, file.object, size, known.ctime)
+                unmark(fd)
                 found = Found.AS_TOLD
         except BaseException:
             if fd is not None:
@@ -177,7 +182,9 @@ class LocalContents:
                 mark(fd)
                 file.local.marked, file.local.cut = True, False
             try:
-                write_all(fd, data, offset)
+                end = write_all(fd, data, offset)
+                if offset == end and not file.removed:
+                    note_append(fd, self._syncing.ends.setdefault(file.object, end), offset, data)
             finally:
                 file.note_change(handle.credentials, self._files.now_ns())
         except OSError as error:
@@ -321,6 +328,7 @@ class LocalContents:
             raise
         if not file.removed:
             self._syncing.changed(file.object)
+        self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
             self._syncing.failed.discard(file.object)

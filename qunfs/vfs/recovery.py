@@ -7,6 +7,7 @@ from typing import Final
 
 from qunfs.nfs.types import fattr3
 from qunfs.vfs.contents import ContentStore, is_cut, is_marked, read_stamp
+from qunfs.vfs.tails import true_size
 
 _TICK_NS: Final = 10_000_000
 """How far the time of a write on the disk may be ahead of that in its report."""
@@ -26,28 +27,32 @@ class Found(Enum):
     """They are short or missing, and nothing explains it."""
 
 
-def compare(store: ContentStore, told: fattr3, fd: int | None) -> Found:
-    """Of contents that no mount is changing; ``fd`` is None if there are none."""
+def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, int]:
+    """How contents are, and how many of their bytes count.  No mount is changing them; ``fd`` is None for none."""
     if fd is None:
         if told.size == 0:
-            return Found.AS_TOLD
-        return Found.SHORTENED if store.cuts.may_have_struck(told, None) else Found.DAMAGED
+            return Found.AS_TOLD, 0
+        return Found.SHORTENED if store.cuts.may_have_struck(told, None) else Found.DAMAGED, 0
     status = os.fstat(fd)
-    if is_cut(status) and status.st_size >= told.size:
-        return Found.BEHIND
-    if status.st_size == told.size and not is_marked(status):
-        return Found.AS_TOLD
+    size, is_struck = status.st_size, store.cuts.may_have_struck(told, status)
+    if is_cut(status) and size >= told.size:
+        return Found.BEHIND, told.size
+    if size == told.size and not (is_marked(status) or is_struck):
+        return Found.AS_TOLD, size
     stamp = read_stamp(fd, told.fileid)
-    if status.st_size < min(stamp.synced, told.size):
-        return Found.DAMAGED
+    if size < min(stamp.synced, told.size):
+        return Found.DAMAGED, size
+    if is_struck and size > stamp.synced:
+        size = max(stamp.synced, true_size(fd, size, store.cuts))
+    if size == told.size and not is_marked(status):
+        return Found.AS_TOLD if size == status.st_size else Found.BEHIND, size
     if stamp.ctime > told.ctime:
-        return Found.AHEAD
-    is_struck = store.cuts.may_have_struck(told, status)
-    if status.st_size < told.size:
-        return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED
+        return Found.AHEAD, size
+    if size < told.size:
+        return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
     # After a kill, contents are as they were left.  After a cut they may be older than what the replicas were told.
     is_older = is_struck and told.store and stamp.ctime < told.ctime and status.st_mtime_ns <= told.ctime + _TICK_NS
-    return Found.BEHIND if is_older else Found.AHEAD
+    return (Found.BEHIND, told.size) if is_older else (Found.AHEAD, size)
 
 
 def as_left(store: ContentStore, told: fattr3) -> fattr3:
@@ -58,8 +63,9 @@ def as_left(store: ContentStore, told: fattr3) -> fattr3:
     with suppress(OSError):  # the open is going to say why
         try:
             fd = store.open(told.fileid)
-            if compare(store, told, fd) is Found.SHORTENED:
-                return told._replace(size=size_of(fd), used=size_of(fd))
+            found, size = compare(store, told, fd)
+            if found is Found.SHORTENED:
+                return told._replace(size=size, used=size)
         finally:
             if fd is not None:
                 os.close(fd)

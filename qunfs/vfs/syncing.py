@@ -18,8 +18,8 @@ from qunfs.vfs.power_cuts import PowerCuts
 
 log = logging.getLogger(__name__)
 
-CHECKPOINT_S: Final = 60.0
-"""How often all is synced.  The kernel has written most of it by then; what counts is to know that."""
+CHECKPOINT_S: Final = 30.0
+"""How often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
 _ONE_BY_ONE_MAX: Final = 32
 """For more files and folders the whole file system is synced, which also waits for what others have written there."""
 _REST_S: Final = 0.02
@@ -39,6 +39,8 @@ class Syncing:
         """With the round of its last change.  Each sync begins a new round, and so knows what it has covered."""
         self.failed: Final[set[int]] = set()
         """Objects of which the disk has lost writes.  The kernel says so once, and then takes them for written."""
+        self.ends: Final[dict[Part, int]] = {}
+        """Of contents that have been appended to since their last sync, the size that they had then."""
         self._soon: set[int] = set()
         self._woken = trio.Event()
         self.report: Callable[[], Awaitable[None]] | None = None
@@ -50,6 +52,7 @@ class Syncing:
 
     def removed(self, obj: int) -> None:
         self._unsynced.pop(obj, None)
+        self.ends.pop(obj, None)
         self.failed.discard(obj)
 
     def is_unsynced(self, obj: int) -> bool:
@@ -80,6 +83,8 @@ class Syncing:
     async def _covering(self, parts: Collection[Part], work: Callable[[], None]) -> None:
         covered = self._round
         self._round += 1
+        for part in parts:
+            self.ends.pop(part, None)
         await trio.to_thread.run_sync(work)
         for part in parts:
             if self._unsynced.get(part, self._round) <= covered:

@@ -7,8 +7,7 @@ import subprocess
 import pytest
 
 from tests.fuse.holders import fsync, running_site
-from tests.support.clusters import running
-from tests.support.programs import said, skip_without_fuse
+from tests.support.programs import qunfs, said, skip_without_fuse
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="loop devices need root")
 
@@ -31,11 +30,6 @@ class Disk:
 
     def sync(self):
         subprocess.run(["sync", "-f", self.path], check=True)
-
-    def commit(self):
-        """As ext4 does every five seconds: names and modes reach the disk, and no appended bytes."""
-        (self.path / "commit").write_text("now")
-        fsync(self.path / "commit")
 
     @contextlib.contextmanager
     def cut(self):
@@ -63,7 +57,8 @@ def append(path, data):
 def work(here):
     for name in ("log", "conf", "emptied"):
         save(here / name, SYNCED)
-    append(here / "log", b"one more line\n")
+    append(here / "log", b"one more")
+    append(here / "log", b" line\n")
     (here / "draft").write_bytes(b"new")
     (here / "draft").rename(here / "conf")
     (here / "unsynced").write_bytes(b"unsynced")
@@ -87,9 +82,9 @@ def site():
 
 
 @contextlib.contextmanager
-def mounted(site, base, options=""):
+def mounted(site, base, options, lingers=False):
     with contextlib.closing(Disk(base)) as disk:
-        mount = site.mount(options, contents=disk.path / "contents")
+        mount = site.mount(options, lingers, contents=disk.path / "contents")
         try:
             yield disk, mount
         finally:
@@ -111,12 +106,13 @@ def test_with_replicas_elsewhere(site, tmp_path, options):
 
 
 def test_neither_the_journal_nor_a_mark_undoes_attributes(site, tmp_path):
-    with mounted(site, tmp_path, "writeback") as (disk, mount):
+    with mounted(site, tmp_path, "writeback", lingers=True) as (disk, mount):
         file = mount.delegated() / "f"
         save(file, b"old")
-        with file.open("r+b", buffering=0) as writing, site.without_quorum():
+        with file.open("r+b", buffering=0) as writing:
             writing.write(b"x")
             file.chmod(0o666)
+            assert mount.unsent()
             disk.sync()
         file.chmod(0o600)
         os.utime(file, ns=(1, 2))
@@ -132,17 +128,22 @@ def test_with_replicas_on_the_same_disk(tmp_path):
     skip_without_fuse()
     here = tmp_path / "m"
     here.mkdir()
-    with contextlib.closing(Disk(tmp_path, "1G")) as disk, running(disk.path / "c", b=0) as made:
-        said("mount", made.directory, here)
-        try:
-            disk.sync()
-            work(here)
-            with disk.cut():
-                said("umount", here)
-                said("down", made.directory)
-            said("up", made.directory)
-            assert "/log has lost an unsynced end" in said("fsck", made.directory)
-            said("mount", made.directory, here)
-            check(here)
-        finally:
+    with contextlib.ExitStack() as endings:
+        disk = endings.enter_context(contextlib.closing(Disk(tmp_path, "1G")))
+        cluster = disk.path / "c"
+        said("init", cluster, "-b", "0")
+        endings.callback(qunfs, "down", cluster)
+        said("up", cluster)
+        endings.callback(qunfs, "umount", here)
+        said("mount", cluster, here)
+        disk.sync()
+        work(here)
+        with disk.cut():
             said("umount", here)
+            said("down", cluster)
+        said("up", cluster)
+        checked = qunfs("fsck", cluster).stdout  # the contents of the old conf may be left over
+        assert "/unsynced has lost an unsynced end" in checked
+        assert "file-with" not in checked
+        said("mount", cluster, here)
+        check(here)

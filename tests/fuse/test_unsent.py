@@ -162,6 +162,16 @@ def test_others_go_ahead_and_both_files_are_kept(holder, other, fate):
     assert conflict in holder.log.read_text()
 
 
+def test_umount_says_that_an_update_was_refused(holder, other):
+    here = filled(holder, "f")
+    (here / "f").unlink()
+    with stopped(holder.process.pid):
+        other.view(here / "f").rename(other.view(here / "saved"))
+    assert "1 acknowledged update failed" in holder.umount(code=1)
+    holder.start()
+    holder.umount()
+
+
 def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
     here, doomed = filled(holder, "linked", "removed"), holder.delegated()
     with (here / "linked").open() as linked, (here / "removed").open("ab", buffering=0) as removed:

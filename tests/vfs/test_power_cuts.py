@@ -120,6 +120,29 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
     assert "has cost its last 4 bytes" in caplog.text
 
 
+@pytest.mark.parametrize("is_reported", [False, True])
+@pytest.mark.parametrize("saved", [0, 3, 7])
+async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_reported):
+    old, new = OLD + bytes(2), b"one\0two\0"
+    obj = await machine.file(old, synced=False)
+    await machine.store.syncing.checkpoint()
+    await trio.sleep(0.03)
+    await machine.m.put(obj, new[:3], len(old))
+    handle = await machine.m.open(obj)
+    await machine.m.write(handle, len(old) + 3, new[3:])
+    if not os.listxattr(machine.path(obj)):
+        pytest.skip("this disk has no extended attributes")
+    os.pwrite(handle.file.local.fd, bytes(len(new) - saved), len(old) + saved)
+    if is_reported:
+        await machine.m.io.release(handle)
+    machine.cut()
+    found = await machine.m.get(obj)
+    assert found in (
+        (old + new, old + new[:3]) if saved == 7 and not is_reported else [old + (new if saved == 7 else new[:saved])]
+    )
+    assert (await machine.told(obj)).size == len(found)
+
+
 async def test_a_file_that_never_reached_the_disk_is_empty(machine):
     obj = await machine.file(synced=False)
     machine.path(obj).unlink()

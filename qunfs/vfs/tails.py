@@ -1,0 +1,39 @@
+"""Zeros that a power cut leaves in the place of appended bytes.
+
+For an append to a block that is on the disk already, ext4 saves the new size with its next commit, and the bytes up to
+half a minute later.  So such an append leaves a *witness* in an extended attribute, which is saved with the size: where
+the unsynced end begins, and a place in it that does not hold a zero.
+"""
+
+import os
+import struct
+from contextlib import suppress
+from typing import Final
+
+from qunfs.driver.wall_clock import WALL
+from qunfs.vfs.power_cuts import PowerCuts
+
+_NAME: Final = "user.tail"
+_WITNESS: Final = struct.Struct(">qQH")
+"""When, the beginning, and how far behind that the place is: small enough to fit into an inode."""
+_BLOCK: Final = 4096
+
+
+def note_append(fd: int, start: int, offset: int, data: bytes) -> None:
+    """Data was appended at an offset; the file was ``start`` bytes long when it was last synced."""
+    room = start + -start % _BLOCK - offset
+    if room > 0 and offset >= start and (length := len(bytes(data[:room]).rstrip(b"\0"))):
+        with suppress(OSError):
+            os.setxattr(fd, _NAME, _WITNESS.pack(WALL.now(), start, offset + length - 1 - start))
+
+
+def true_size(fd: int, size: int, cuts: PowerCuts) -> int:
+    """The size of contents without such zeros."""
+    try:
+        when, start, place = _WITNESS.unpack(os.getxattr(fd, _NAME))
+    except (OSError, struct.error):
+        return size
+    if not (place < size - start < _BLOCK and any(since <= when < until for since, until in cuts.spans)):
+        return size
+    length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
+    return start + length if length <= place else size
