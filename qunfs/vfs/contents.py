@@ -40,6 +40,7 @@ from typing import Final, NamedTuple
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.power_cuts import PowerCuts
 from qunfs.vfs.syncing import Syncing
+from qunfs.vfs.tails import forget_appends
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
@@ -47,7 +48,7 @@ _CUT_MODE: Final = _PLAIN_MODE | stat.S_IXUSR
 _OPEN_FLAGS: Final = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
-_STAMP_NAME: Final = "user.qunfs"
+_STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
 """The object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
 
@@ -157,6 +158,18 @@ class ContentStore:
     def _create_in_folder(self, path: str) -> int:
         fd = self._reuse(path) if self._spares and not os.access(path, os.F_OK) else None
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
+
+    async def sync(self, obj: int) -> None:
+        """Make the contents of an object durable that nobody has open."""
+        fd = self.open(obj)
+        if fd is None:
+            return
+        try:
+            await self.syncing.sync(obj, fd)
+            if not self.syncing.is_unsynced(obj):
+                stamp(fd, obj, read_stamp(fd, obj)._replace(synced=os.fstat(fd).st_size))
+        finally:
+            os.close(fd)
 
     def discard(self, obj: int) -> None:
         """Remove an object's contents, on which no descriptor may be open: what they were in may serve another."""
@@ -318,6 +331,7 @@ def read_stamp(fd: int, obj: int) -> Stamp:
 def shorten(fd: int, obj: int, size: int, ctime: int) -> None:
     """Cut off an end, as the attribute object with this ctime has it."""
     stamp(fd, obj, Stamp(min(size, read_stamp(fd, obj).synced) if size else 0, ctime))
+    forget_appends(fd)
     os.ftruncate(fd, size)
 
 

@@ -268,15 +268,7 @@ class FileLayer:
         if not (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
             return
         with self._files.using(obj) as file:
-            if file.local.fd is not None:
-                await self.sync(file)
-                return
-            fd = self._store.open(obj)
-            if fd is not None:
-                try:
-                    await self._store.syncing.sync(obj, fd)
-                finally:
-                    os.close(fd)
+            await (self._store.sync(obj) if file.local.fd is None else self.sync(file))
 
     async def _report_local(self) -> None:
         """After a power cut the replicas' word counts, so they must not be far behind a file that stays open."""

@@ -184,7 +184,7 @@ class LocalContents:
             try:
                 end = write_all(fd, data, offset)
                 if offset == end and not file.removed:
-                    note_append(fd, self._syncing.ends.setdefault(file.object, end), offset, data)
+                    note_append(fd, file.object, self._syncing.ends.setdefault(file.object, end), offset, data)
             finally:
                 file.note_change(handle.credentials, self._files.now_ns())
         except OSError as error:

@@ -43,7 +43,7 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
     if size < min(stamp.synced, told.size):
         return Found.DAMAGED, size
     if is_struck and size > stamp.synced:
-        size = max(stamp.synced, true_size(fd, size, store.cuts))
+        size = max(stamp.synced, true_size(fd, told.fileid, size, store.cuts))
     if size == told.size and not is_marked(status):
         return Found.AS_TOLD if size == status.st_size else Found.BEHIND, size
     if stamp.ctime > told.ctime:

@@ -14,26 +14,34 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.vfs.power_cuts import PowerCuts
 
 _NAME: Final = "user.tail"
-_WITNESS: Final = struct.Struct(">qQH")
-"""When, the beginning, and how far behind that the place is: small enough to fit into an inode."""
+_WITNESS: Final = struct.Struct(">IqQH")
+"""The object's low bits, the time, the beginning, and how far behind that the place is: it must fit into an inode."""
+_LOW: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
 
-def note_append(fd: int, start: int, offset: int, data: bytes) -> None:
+def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
     """Data was appended at an offset; the file was ``start`` bytes long when it was last synced."""
     room = start + -start % _BLOCK - offset
     if room > 0 and offset >= start and (length := len(bytes(data[:room]).rstrip(b"\0"))):
         with suppress(OSError):
-            os.setxattr(fd, _NAME, _WITNESS.pack(WALL.now(), start, offset + length - 1 - start))
+            os.setxattr(fd, _NAME, _WITNESS.pack(obj & _LOW, WALL.now(), start, offset + length - 1 - start))
 
 
-def true_size(fd: int, size: int, cuts: PowerCuts) -> int:
+def forget_appends(fd: int) -> None:
+    """Contents are about to be shortened."""
+    with suppress(OSError):
+        os.removexattr(fd, _NAME)
+
+
+def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
     """The size of contents without such zeros."""
     try:
-        when, start, place = _WITNESS.unpack(os.getxattr(fd, _NAME))
+        owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _NAME))
     except (OSError, struct.error):
         return size
-    if not (place < size - start < _BLOCK and any(since <= when < until for since, until in cuts.spans)):
+    is_in_last_block = owner == obj & _LOW and place < size - start < _BLOCK
+    if not (is_in_last_block and any(since <= when < until for since, until in cuts.spans)):
         return size
     length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
     return start + length if length <= place else size

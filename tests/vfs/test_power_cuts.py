@@ -121,13 +121,14 @@ async def test_an_unsynced_end_is_lost_and_nothing_else(machine, caplog):
 
 
 @pytest.mark.parametrize("is_reported", [False, True])
-@pytest.mark.parametrize("saved", [0, 3, 7])
+@pytest.mark.parametrize("saved", [0, 3, 8])
 async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_reported):
     old, new = OLD + bytes(2), b"one\0two\0"
     obj = await machine.file(old, synced=False)
     await machine.store.syncing.checkpoint()
     await trio.sleep(0.03)
     await machine.m.put(obj, new[:3], len(old))
+    await trio.sleep(0.03)
     handle = await machine.m.open(obj)
     await machine.m.write(handle, len(old) + 3, new[3:])
     if not os.listxattr(machine.path(obj)):
@@ -136,11 +137,8 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
     if is_reported:
         await machine.m.io.release(handle)
     machine.cut()
-    found = await machine.m.get(obj)
-    assert found in (
-        (old + new, old + new[:3]) if saved == 7 and not is_reported else [old + (new if saved == 7 else new[:saved])]
-    )
-    assert (await machine.told(obj)).size == len(found)
+    assert await machine.m.get(obj) == old + new[:saved]
+    assert (await machine.told(obj)).size == len(old) + saved
 
 
 async def test_a_file_that_never_reached_the_disk_is_empty(machine):
