@@ -90,6 +90,8 @@ TIERS: Final = {
     "contents/test_acceptance_nfs.py": FULL,
     "contents/test_acceptance_quota.py": LONG,
     "contents/test_kernel.py": FULL,
+    "contents/test_logs.py": FULL,
+    "contents/test_logs.py::test_followers_read_what_the_log_has_in_the_end": LONG,
     "deploy/test_containers.py": LONG,
     "deploy/test_operations_page.py": LONG,
     "deploy/test_running.py": LONG,

@@ -1,16 +1,17 @@
 """A file as one client sees it: a version that the servers have, and the ranges that were written over it since.
 
-Only written bytes are kept, so they can be laid over any later version just as well.
+Only written bytes are kept, so they can be laid over any later version just as well.  Appended ones move with its end.
 """
 
 from collections.abc import Iterable, Mapping
+from itertools import groupby
 from typing import Final, NamedTuple
 
 import trio
 
 from qunfs.blocks import pieces, tree
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.blocks.patch import Patch, layered, ranges, write
+from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
 from qunfs.blocks.vault import Batch, Vault, without_zeros
 
 _FETCHED_TOGETHER: Final = 32
@@ -42,6 +43,14 @@ class Draft:
         """Of what was written."""
         self.held = 0
         """The memory that it takes, at most."""
+        self._steps: list[tuple[int | None, bytes]] = []
+        """All writes in their order, if one is an append: that has no offset."""
+        self.appended_from: int | None = None
+        """Where the first append lies for now."""
+
+    @property
+    def has_appends(self) -> bool:
+        return self.appended_from is not None
 
     @property
     def size(self) -> int:
@@ -53,10 +62,44 @@ class Draft:
         return max(self.held, len(self._patches) * BLOCK_BYTES)
 
     def write(self, offset: int, data: bytes) -> None:
+        self._put(offset, data)
+        self.held += len(data) + _RANGE_BYTES
+        if self.has_appends:
+            self._note(offset, data)
+
+    def append(self, data: bytes) -> None:
+        """Write at the end, wherever that is going to be."""
+        if not self.has_appends:
+            self.appended_from = self.size
+            for offset, run in runs_of(self._patches):
+                self._note(offset, run)
+        self._put(self.size, data)
+        self.held += len(data) + _RANGE_BYTES
+        self._note(None, data)
+
+    def _note(self, offset: int | None, data: bytes) -> None:
+        self._steps.append((offset, data))
+        self.held += len(data)
+
+    def _put(self, offset: int, data: bytes) -> None:
         write(self._patches, offset, data)
         if data:
             self.end = max(self.end, offset + len(data))
-        self.held += len(data) + _RANGE_BYTES
+
+    def rebase(self, base: Version) -> None:
+        """Have the same writes come after another version."""
+        moves, self.base = self.has_appends and base.size != self.base.size, base
+        if not moves:
+            return
+        self._patches, self.end, self.appended_from = {}, 0, None  # reads and stores under way keep the old patches
+        for offset, steps in groupby(self._steps, lambda step: step[0]):
+            parts = [data for _, data in steps]
+            if offset is None:
+                self.appended_from = self.appended_from if self.has_appends else self.size
+                self._put(self.size, b"".join(parts))
+            else:
+                for data in parts:
+                    self._put(offset, data)
 
     async def read(self, offset: int, count: int) -> bytes:
         """Bytes from an offset; fewer only at the end.  Raises OSError."""
@@ -100,36 +143,45 @@ class Draft:
 
         ``whole`` gets the names of the blocks that owe nothing to the base, and saves a further attempt sending them.
         """
+        whole = None if self.has_appends else whole  # they lie elsewhere at each attempt
         names = dict(whole or {})
-        base, batch = self.base, Batch(self._vault)
+        base, written, batch = self.base, self._patches, Batch(self._vault)
         size = self.size if size is None else size
-        root = await self._on_top(batch, base, size) if size else b""
+        is_cut = size < self.size
+        root = b"" if not size else None if is_cut else await self._on_top(batch, base, written, size)
         if root is None:
-            root = await self._merged(batch, base, size, names, cached)
-        await batch.store(shortens=size < self.size)
+            root = await self._merged(batch, base, written, size, is_cut, names, cached)
+        await batch.store(shortens=is_cut)
         if whole is not None:
-            written = names.keys() & self._patches.keys()
-            whole.update({index: names[index] for index in written if self._patches[index].covers(0, BLOCK_BYTES)})
+            changed = names.keys() & written.keys()
+            whole.update({index: names[index] for index in changed if written[index].covers(0, BLOCK_BYTES)})
         self.stored = Version(root, size)
         return self.stored
 
-    async def _on_top(self, batch: Batch, base: Version, size: int) -> bytes | None:
+    async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:
         """The root with what was written as one more piece; None if the tree has to change."""
-        if size < max(base.size, self.end):
-            return None
-        if not self._patches:
+        if not written:
             return base.root
-        root = await _with_piece(batch, base.root, self._patches, size) if base.root else None
+        root = await _with_piece(batch, base.root, written, size) if base.root else None
         if root is not None:  # a piece over a lost block would fail the merge, and with it other people's writes
-            for index in await self._fetch_below(base, self._patches, list(self._patches)):
+            for index in await self._fetch_below(base, written, list(written)):
                 await tree.read(self._vault, base.root, index, 0, BLOCK_BYTES)
         return root
 
-    async def _merged(self, batch: Batch, base: Version, size: int, leaves: dict[int, bytes], cached: bool) -> bytes:
+    async def _merged(
+        self,
+        batch: Batch,
+        base: Version,
+        written: Mapping[int, Patch],
+        size: int,
+        is_cut: bool,
+        leaves: dict[int, bytes],
+        cached: bool,
+    ) -> bytes:
         """The root of a tree that has taken in its stack and what was written.  It adds to ``leaves``."""
         root, stack = await tree.unstacked(self._vault, base.root)
-        patches, below = layered(stack.patches, self._patches), Version(root, base.size)
-        edge = size // BLOCK_BYTES if size < max(base.size, self.end) else None
+        patches, below = layered(stack.patches, written), Version(root, base.size)
+        edge = size // BLOCK_BYTES if is_cut else None
         changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
         for done, index in enumerate(changed):
             if done % _FETCHED_TOGETHER == 0:

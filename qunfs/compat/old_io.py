@@ -6,15 +6,16 @@ Importing this module gives ``OpenFile`` and ``Files`` their old members back.
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import fields, replace
+from dataclasses import fields
 from functools import wraps
 from typing import Any, Final
 
 import pyfuse3
 
+from qunfs.compat.old_kernel_sizes import KernelSizes
+from qunfs.compat.old_mapped import is_write_back
+from qunfs.fuse_client import kernel_caches
 from qunfs.fuse_client.errors import errno_of
-from qunfs.fuse_client.kernel_caches import KernelCaches
-from qunfs.fuse_client.mapped import is_write_back
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -29,6 +30,28 @@ from qunfs.vfs.replication import Replication
 Void = Callable[[int], None]
 
 _WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
+
+
+class KernelCaches(kernel_caches.KernelCaches):
+    """With the sizes as they were kept then."""
+
+    def __init__(self, void: Void) -> None:
+        super().__init__(void)
+        self.sizes = KernelSizes()
+
+    def answered(self, obj: int, size: int, /) -> None:
+        super().answered(obj, size)
+        self.sizes.answered(obj, size)
+
+    def truncated(self, obj: int, size: int, /) -> None:
+        self.sizes.certain(obj, size)
+
+    def written(self, obj: int, end: int, /) -> None:
+        self.sizes.written(obj, end)
+
+    def forget(self, obj: int, /) -> None:
+        super().forget(obj)
+        self.sizes.forget(obj)
 
 
 class _Refusal(pyfuse3.FUSEError, StatusError):
@@ -68,7 +91,7 @@ class FileIO:
         self, service: MetadataService, contents: ContentStore, files: Files, void: Void, *, revalidate: bool = True
     ) -> None:
         before = _caches_of(files)
-        files.kernel = self._kernel = KernelCaches(void, self._replication.nursery if self._replication else None)
+        files.kernel = self._kernel = KernelCaches(void)
         self._kernel.sizes, self._kernel._longer = before.sizes, before._longer
         self._layer = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
         inner: Any = self._layer._contents
@@ -111,8 +134,15 @@ class FileIO:
         await self._contents.prepare_write(Handle(file, file.opener))
 
     def write(self, handle: Handle, offset: int, data: bytes) -> Any:
+        file = handle.file
+        is_append = offset >= file.size or (file.replicated is not None and not handle.can_map)
+        keeps_time = is_write_back(file, handle.credentials, file.size, offset, len(data))
+        shown = file.mtime if file.dirty else file.known.mtime
         with _old_errors():
-            return self._contents.write(handle, offset, data)
+            written = self._contents.write(handle, offset, data, handle.appends and is_append)
+        if keeps_time:
+            file.mtime = shown
+        return written
 
     async def before_telling(self, file: OpenFile) -> None:
         await self._local.sync_before_growing(file)
@@ -139,7 +169,8 @@ class ReplicatedIO(FileIO):
         super().abandon(handle)
 
     async def find_end(self, handle: Handle) -> None:
-        await self._contents.prepare_write(replace(handle, appends=True))
+        if self.may_be_outdated(handle.file):
+            await self._layer.before_unlink(handle.file, handle.credentials)  # which only follows the root
 
     def may_be_outdated(self, file: OpenFile) -> bool:
         return self._layer.outdated(file.object) is not None

@@ -1,33 +1,52 @@
 """What the kernel has of a mount's files, as far as the mount can tell: the file layer's hook."""
 
-import mmap
+import os
 from collections import OrderedDict
 from collections.abc import Callable
-
-import trio
+from dataclasses import dataclass
 
 from qunfs.base.recent import remember
 from qunfs.blocks.draft import Version
 from qunfs.fuse_client.interrupts import interruptible
-from qunfs.fuse_client.kernel_sizes import KernelSizes
-from qunfs.fuse_client.mapped import is_write_back
-from qunfs.fuse_client.reopening import NoReopenings, Reopenings
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files
 from qunfs.vfs.kernel import Kernel
-from qunfs.vfs.open_file import Handle
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.roots import is_replicated, root_ctime
+
+
+@dataclass(slots=True)
+class Size:
+    """Bounds for the size that the kernel has: it ignores an answer if it has heard of the file since it asked."""
+
+    least: int
+    most: int
+    own: int = 0
+    """What it has had at least since before the write at hand: ``least`` without what the mount has raised."""
+    news: int = 0
+    """Counts what it hears."""
+    is_read: bool = False
+    """Whether it has read pages since an append last had them dropped."""
+    appender: int = 0
+    """The thread of the last append that it may have cut."""
+
+    def lower(self, size: int) -> None:
+        """It may take this size."""
+        self.least, self.own = min(self.least, size), min(self.own, size)
 
 
 class KernelCaches(Kernel):
     """Of one mount."""
 
     orders_writes = True
+    files: Files
+    """It is set afterwards, because it has this hook."""
 
-    def __init__(self, void: Callable[[int], None], nursery: trio.Nursery | None = None) -> None:
-        """``void`` invalidates attributes.  There is a ``nursery`` where other mounts can change open files."""
-        self.sizes = KernelSizes()
-        self._follows_sizes = nursery is not None
-        self.reopenings = NoReopenings(void) if nursery is None else Reopenings(self.sizes, void, nursery)
+    def __init__(self, void: Callable[[int], None], *, shared: bool = False) -> None:
+        """``void`` invalidates attributes.  ``shared``: whether other mounts can change open files."""
+        self._void, self._shared = void, shared
+        self._sizes: OrderedDict[int, Size] = OrderedDict()
         self._longer: set[int] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
         self._paged: OrderedDict[int, Version] = OrderedDict()
@@ -38,53 +57,72 @@ class KernelCaches(Kernel):
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
+    def size_of(self, obj: int) -> Size:
+        """Of replicated contents."""
+        if obj not in self._sizes:
+            remember(self._sizes, obj, Size(0, 0))
+        return self._sizes[obj]
+
+    def lags(self, file: OpenFile) -> bool:
+        """Whether an open file may be longer than the kernel knows."""
+        if file.replicated is None or self.size_of(file.object).least >= file.size:
+            return False
+        return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
+
     def answered(self, obj: int, size: int, /) -> None:
         self._longer.discard(obj)
-        if self._follows_sizes:
-            self.sizes.answered(obj, size)
+        if not self._shared:
+            return
+        had, file = self._sizes.get(obj), self.files.find(obj)
+        if had is None and (file is None or not file.handles or not size):
+            remember(self._sizes, obj, Size(size, size, size))
+            return
+        had = self.size_of(obj)
+        self._sizes.move_to_end(obj)
+        had.lower(size)
+        had.most = max(had.most, size)
+        if size > had.least and file is not None and self.lags(file):
+            self.invalidate(obj)  # so that it ignores the answer: kernel_pages.py says why
 
     def invalidate(self, obj: int, /) -> None:
-        self.reopenings.void(obj)
+        if had := self._sizes.get(obj):
+            had.news += 1
+        self._void(obj)
 
     def grew(self, obj: int, /) -> None:
         self._longer.add(obj)
 
     def truncated(self, obj: int, size: int, /) -> None:
-        self.sizes.certain(obj, size)
+        had = self.size_of(obj)
+        had.least = had.most = had.own = size
 
     def forget(self, obj: int, /) -> None:
-        self.sizes.forget(obj)
+        self._sizes.pop(obj, None)
         self._longer.discard(obj)
         self._paged.pop(obj, None)
 
-    # --- writes: the kernel appends at the end that it knows ----------------------------------------------------------
+    # --- writes -------------------------------------------------------------------------------------------------------
 
-    def place(self, handle: Handle, offset: int, size: int, end: int, /) -> int:
-        obj, replicated = handle.file.object, handle.file.replicated
-        if replicated is None:
-            if not _is_local_append(handle, offset, end):
-                return offset
-        else:
-            is_misplaced = handle.appends and offset != end and self._is_append(handle, offset, end, replicated.rebases)
-            self.sizes.written(obj, offset + size)
-            if not is_misplaced:
-                return offset
-            replicated.rebases += 1  # the kernel went by a size from before another mount's commit
-            self._paged.pop(obj, None)
-        self.invalidate(obj)
-        return end
+    def is_append(self, file: OpenFile, offset: int, flags: int) -> bool:
+        """By the descriptor's flags.  They do not show RWF_NOAPPEND, but an offset below the kernel's size does."""
+        if not flags & os.O_APPEND:
+            return False
+        if file.replicated is not None:
+            return offset >= self.size_of(file.object).own
+        may_lag = file.local.mended_from is not None or file.object in self._longer
+        return may_lag or offset >= file.size or not self.files.is_here(file.known)
 
-    def _is_append(self, handle: Handle, offset: int, end: int, rebases: int) -> bool:
-        """Requests do not say it: fcntl(2) can take O_APPEND away, and pages of a mapping come by any descriptor."""
-        obj = handle.file.object
-        kernel_size = self.sizes.likely(obj)
-        if offset == kernel_size or offset > end:
-            return True
-        may_be_behind = kernel_size is None or handle.rebases != rebases or self.sizes.may_end_at(obj, offset)
-        return may_be_behind and not (handle.can_map and offset % mmap.PAGESIZE == 0)
+    def written(self, obj: int, end: int, /) -> None:
+        had = self.size_of(obj)
+        had.news += 1
+        if end > had.own:
+            had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
 
-    def leaves_time(self, handle: Handle, offset: int, size: int, end: int, /) -> bool:
-        return is_write_back(handle.file, handle.credentials, end, offset, size)
+    def misplaced(self, file: OpenFile, /) -> None:
+        if file.replicated is not None:
+            file.replicated.rebases += 1
+            self._paged.pop(file.object, None)
+        self.invalidate(file.object)
 
     # --- pages: size and mtime, by which the kernel goes, can stay the same when replicated contents change -----------
 
@@ -113,12 +151,3 @@ class KernelCaches(Kernel):
     def committed(self, obj: int, version: Version, /) -> None:
         if obj in self._paged:
             self._paged[obj] = version
-
-
-def _is_local_append(handle: Handle, offset: int, end: int) -> bool:
-    """Whether the kernel takes an offset for the end, going by a size that has changed without it.
-
-    Otherwise, below the end, these are pages of a mapping, which it writes back by any descriptor.
-    """
-    before = handle.file.local.mended_from
-    return offset > end or (before is not None and before <= offset and offset % mmap.PAGESIZE != 0)

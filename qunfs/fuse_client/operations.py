@@ -15,6 +15,7 @@ request by the name of its handler, those with an underscore included.
 
 import errno
 from collections.abc import Coroutine, Sequence
+from contextlib import nullcontext
 from itertools import count
 from typing import Any, Final
 
@@ -31,17 +32,18 @@ from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.hooks import Kind, current
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.late_truncations import CAPABILITIES, LateTruncations
 from qunfs.fuse_client.lock_requests import LockHandler
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.readdir import DirectoryReader
-from qunfs.fuse_client.reopening import part_of_open
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
+from qunfs.vfs.appending import note_append
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -93,8 +95,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._credentials = credentials = CredentialCache()
         self._capabilities = Capabilities(service)
         self._cache = AttributeCache(attr_timeout)
-        kernel = KernelCaches(void_in_kernel, None if replication is None else replication.nursery)
-        self._reopenings = kernel.reopenings
+        self._kernel = kernel = KernelCaches(void_in_kernel, shared=replication is not None)
         self._names = names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
         self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
         files.keeps_atimes = noatime
@@ -103,6 +104,7 @@ class QunfsOperations(pyfuse3.Operations):
         caches = CacheUpdates(files, directories)
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
+        self._pages = KernelPages(kernel, files, self._layer)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._layer, self._handles
@@ -159,17 +161,16 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
-    @part_of_open
     @handler
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
         if cached is not None:
-            return self._attributes.entry(*cached)
+            return await self._pages.before_answer(self._attributes.entry(*cached))
         began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
         if asked >= began:  # fetched just now, perhaps for the permission check of an open
             self._last_lookup.record(inode, ctx.pid, asked)
-        return self._attributes.entry(attributes, asked)
+        return await self._pages.before_answer(self._attributes.entry(attributes, asked))
 
     @handler
     async def setattr(
@@ -180,11 +181,15 @@ class QunfsOperations(pyfuse3.Operations):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
-        file = self._files.find(inode) if self._gathering.joins_changes else None
-        if file in self._writers and not fields.update_size:
-            with self._gathering.deferring(inode):
-                return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
-        return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+        file = self._files.find(inode)
+        if fields.update_size or file is None:
+            return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+        if fields.update_mtime:  # or pages that have changed before would move the time when they come
+            await self._pages.write_back(file)
+        defers = self._gathering.joins_changes and file in self._writers
+        with self._gathering.deferring(inode) if defers else nullcontext():
+            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+        return await self._pages.before_answer(entry)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
@@ -192,26 +197,21 @@ class QunfsOperations(pyfuse3.Operations):
         try:
             return await self._lookup(parent_inode, name, ctx)
         except pyfuse3.FUSEError as error:
-            if error.errno == errno.ENOENT:
-                self._reopenings.not_found((parent_inode, name), ctx.pid)
             kept = await self._name_lookup.kept(parent_inode, name) if error.errno in _INCONCLUSIVE else None
             if kept is None:
                 raise
             return kept
 
-    @part_of_open
     @handler
     async def _lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         credentials = self._credentials.of(ctx)
         if name == b".":
             return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
-        must_ask = self._reopenings.looks_up((parent_inode, name), ctx.pid)
-        known = None if must_ask else self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
+        known = self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
         if known is not None:
             return known
         return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)
 
-    @part_of_open
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
         asked = self._cache.now()
@@ -244,7 +244,8 @@ class QunfsOperations(pyfuse3.Operations):
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return await self._namespace.link(inode, new_parent_inode, new_name, ctx)
+        await self._layer.commit_mapped()
+        return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
 
     @handler
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
@@ -268,6 +269,7 @@ class QunfsOperations(pyfuse3.Operations):
     ) -> None:
         if file := self._layer.outdated(self._names.object_at(parent_inode_new, name_new) or ABSENT):
             await self._layer.before_unlink(file, self._credentials.of(ctx))
+        await self._layer.commit_mapped()
         await self._namespace.rename(
             parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx, self._layer.before_replacing
         )
@@ -280,6 +282,7 @@ class QunfsOperations(pyfuse3.Operations):
         handle.thread = thread
         self._handles[number] = handle
         self._truncations.opened(handle, flags)
+        handle.is_direct = is_direct(handle)
         handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
             self._writers.setdefault(handle.file, set()).add(number)
@@ -291,49 +294,55 @@ class QunfsOperations(pyfuse3.Operations):
             if not writers:
                 del self._writers[handle.file]
 
-    @part_of_open
     @handler
     async def create(
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
+        await self._layer.commit_mapped()
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
-        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags)), self._attributes.entry(made, asked)
+        number = self._register(handle, ctx.pid, flags)
+        return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
 
-    @part_of_open
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
         flags = self._truncations.flags_for(inode, flags)
-        self._reopenings.arrived(inode, ctx.pid)
         handle = await self._layer.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
         try:
-            await self._reopenings.require_size(handle.file, ctx.pid)
+            await self._pages.raise_size(handle.file)
         except BaseException:
             self._layer.abandon(handle)
             raise
         handle.credentials = caller_of(ctx, credentials)
-        return pyfuse3.FileInfo(fh=self._register(handle, ctx.pid, flags), keep_cache=handle.keeps_pages)
+        number = self._register(handle, ctx.pid, flags)
+        return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct, keep_cache=handle.keeps_pages)
 
     # The next three hand on the file layer's coroutine, which saves each request one of their own.
 
     @handler
     def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
-        return self._layer.read(self._handles[fh], off, size)
+        handle = self._handles[fh]
+        return (self._layer if handle.file.replicated is None else self._pages).read(handle, off, size)
 
     @handler
     def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
-        return self._layer.write(self._handles[fh], off, buf)
+        handle = self._handles[fh]
+        if handle.file.replicated is None:
+            return self._layer.write(handle, off, buf, appends=self._kernel.is_append(handle.file, off, current.flags))
+        return self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
 
     @handler
     def flush(self, fh: int) -> Coroutine[Any, Any, None]:
         handle = self._handles[fh]
         self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
+        self._pages.returned(handle.file, current.thread)
         return self._layer.flush(handle)
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
+        note_append(self._handles[fh].file, False)  # the kernel keeps an fsync apart from writes
         with interruptible(current.thread, True):
             await self._layer.fsync(self._handles[fh])
 
@@ -361,7 +370,7 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def fsyncdir(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - names are sent either way
         with interruptible(current.thread, True):
-            await self._gathering.sync()
+            await self._layer.sync_all()
 
     @prompt_handler
     def releasedir(self, fh: int) -> None:

@@ -1,6 +1,5 @@
 """SETATTR: what a request asks for, and how it is applied to open, closed and removed objects."""
 
-import contextlib
 import errno
 import stat
 from collections.abc import Mapping
@@ -12,7 +11,6 @@ from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owns_by_capability
 from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.mapped import time_is_set
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
@@ -70,8 +68,7 @@ class AttributeWriter:
         with self._caches.changing(objects=(inode,)):
             if new.size is not None:
                 return await self._set_size(inode, new, credentials, opened=handle is not None)
-            with self._keeping_mtime(inode, new, ctx.pid):
-                return await self._set_without_size(inode, new, credentials)
+            return await self._set_without_size(inode, new, credentials)
 
     def _known_attributes(self, inode: int) -> fattr3 | None:
         file = self._files.find(inode)
@@ -119,14 +116,6 @@ class AttributeWriter:
         self._files.check(result.status, inode)
         self._caches.attributes_changed(inode, result.obj_wcc, asked)
         return self._attributes.entry(self._attributes.learn(result.obj_wcc.after, asked), asked)
-
-    def _keeping_mtime(self, inode: int, new: sattr3, thread: int) -> contextlib.AbstractContextManager[None]:
-        """Keep a new mtime from being overwritten when the kernel writes back pages of a shared mapping."""
-        file = self._files.find(inode)
-        if new.mtime is None or file is None:
-            return contextlib.nullcontext()
-        openers = {handle.thread for handle in self._handles.values() if handle.file is file and handle.can_map}
-        return time_is_set(file, openers | {thread}) if openers else contextlib.nullcontext()
 
 
 def requested(

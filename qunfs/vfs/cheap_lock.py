@@ -1,5 +1,7 @@
 """A lock that costs nothing while nobody waits for it: trio's own goes round its loop whenever it is taken."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import Final
 
@@ -11,41 +13,55 @@ _waits: Final[dict[trio.lowlevel.Task, trio.CancelScope]] = {}
 
 
 def give_up(task: trio.lowlevel.Task) -> bool:
-    """Have a task that waits for a lock get OperationGivenUp instead; whether it does wait."""
+    """Have a task that waits in :func:`may_give_up` get OperationGivenUp instead; whether it does wait."""
     if task in _waits:
         _waits[task].cancel()
     return task in _waits
 
 
+@contextmanager
+def may_give_up() -> Iterator[None]:
+    """Around a wait for another task, which in turn may wait for servers."""
+    task = trio.lowlevel.current_task()
+    wait = _waits[task] = trio.CancelScope()
+    try:
+        with wait:
+            yield
+    finally:
+        del _waits[task]
+    if wait.cancelled_caught:
+        raise OperationGivenUp
+
+
 class CheapLock:
     """A lock for ``async with``; whoever leaves hands it to the first who waits."""
 
-    __slots__ = ("_held", "_waiting")
+    __slots__ = ("_holders", "_waiting")
 
     def __init__(self) -> None:
-        self._held = False
+        self._holders = 0
         self._waiting: trio.lowlevel.ParkingLot | None = None
 
     async def __aenter__(self) -> None:
-        if not self._held:
-            self._held = True
+        if not self._holders:
+            self._holders = 1
             return
         if self._waiting is None:
             self._waiting = trio.lowlevel.ParkingLot()
-        task = trio.lowlevel.current_task()
-        wait = _waits[task] = trio.CancelScope()
-        try:
-            with wait:
-                await self._waiting.park()
-        finally:
-            del _waits[task]
-        if wait.cancelled_caught:
-            raise OperationGivenUp
+        with may_give_up():
+            await self._waiting.park()
+
+    def share(self) -> None:
+        """For its holder: it stays held until another task has called :meth:`release` too."""
+        self._holders += 1
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if self._waiting:
+        self.release()
+
+    def release(self) -> None:
+        if self._holders == 1 and self._waiting:
             self._waiting.unpark()
         else:
-            self._held = False
+            self._holders -= 1

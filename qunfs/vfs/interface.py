@@ -25,8 +25,8 @@ class Contents(Protocol):
     async def prepare_write(self, handle: Handle) -> None:
         """Do all that a write has to wait for.  The lock is not held."""
 
-    def write(self, handle: Handle, offset: int, data: bytes) -> int:
-        """Change bytes, and so make the file dirty."""
+    def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
+        """Change bytes, and so make the file dirty.  With ``appends`` they go to the end, whatever the offset."""
 
     async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """SETATTR with a size, which also supersedes unreported changes."""

@@ -4,7 +4,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import ClassVar, Final
 
 from qunfs.blocks.draft import Version
-from qunfs.vfs.open_file import Handle
+from qunfs.vfs.open_file import Handle, OpenFile
 
 _UNWATCHED: Final = nullcontext()
 
@@ -38,13 +38,11 @@ class Kernel:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    def place(self, handle: Handle, offset: int, _size: int, end: int, /) -> int:
-        """Where a write belongs in a file that ends at ``end``.  Local contents ask only for handles that append."""
-        return end if handle.appends else offset
+    def written(self, obj: int, end: int, /) -> None:
+        """It has written replicated contents up to an offset, by its own count."""
 
-    def leaves_time(self, _handle: Handle, _offset: int, _size: int, _end: int, /) -> bool:
-        """Whether a write is of mapped pages that changed before the file's time was set."""
-        return False
+    def misplaced(self, file: OpenFile, /) -> None:
+        """It has appended at another end than the true one."""
 
     # --- pages --------------------------------------------------------------------------------------------------------
 

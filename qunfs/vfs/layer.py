@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.appending import note_append, report_whole
+from qunfs.vfs.contents import ContentStore, read_all
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, may_read, may_write
 from qunfs.vfs.interface import Contents
@@ -25,9 +26,12 @@ from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.roots import is_replicated, may_be_outdated
+from qunfs.vfs.roots import is_replicated, may_be_outdated, root_ctime
 
 log = logging.getLogger(__name__)
+
+_FAILURES: Final = (StatusError, OSError, QunfsError)
+_COPIED_BYTES: Final = 1024 * 1024
 
 
 class FileLayer:
@@ -61,6 +65,10 @@ class FileLayer:
         if on_lost_writes is None:
             store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
+        self._mapped: set[OpenFile] = set()
+        """Replicated files to which pages of a mapping have come, while they are open."""
+        self._has_untold_loss = False
+        """Whether such pages could not be committed, until :meth:`sync_all` has told it."""
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""
@@ -126,7 +134,30 @@ class FileLayer:
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
     async def _take_over_if_empty(self, file: OpenFile, credentials: Credentials) -> None:
-        """Own a file from now on that has nothing in another store; nothing of what is written there is to be lost."""
+        """Own a file from now on that has nothing in another store; nothing of what is written there is to be lost.
+
+        Unreported appends belong at the end that the file has now.  Other unreported writes are lost.
+        """
+        if file.known.size or file.removed:
+            return
+        start, file.appended_from = file.appended_from, None
+        was_dirty, fd, writer = file.dirty, file.local.fd, Handle(file, file.writer)
+        old = os.dup(fd) if was_dirty and start is not None and fd is not None else None
+        try:
+            if old is not None:
+                self._store.detach(file.object)  # or the truncation would reuse them
+            if await self._claim_if_empty(file, credentials) and old is not None and start is not None:
+                for offset in range(start, os.fstat(old).st_size, _COPIED_BYTES):
+                    self._contents.write(writer, offset, read_all(old, _COPIED_BYTES, offset), True)
+                was_dirty, file.local.mended_from = False, 0
+        finally:
+            if old is not None:
+                os.close(old)
+            if was_dirty and not file.dirty:
+                file.lost = nfsstat3.NFS3ERR_REMOTE
+                self._files.losses.note(file.object, StatusError(file.lost))
+
+    async def _claim_if_empty(self, file: OpenFile, credentials: Credentials) -> bool:
         while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
             try:
                 await self.truncate(file, sattr3(size=0), credentials, guard=file.known.ctime)
@@ -134,6 +165,10 @@ class FileLayer:
                 if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
                     raise
                 await self._contents.fetch(file, credentials)
+            else:
+                self._kernel.invalidate(file.object)
+                return True
+        return False
 
     async def _load(self, file: OpenFile, flags: int) -> None:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
@@ -173,27 +208,72 @@ class FileLayer:
         with self._files.using(file.object), suppress(StatusError):
             await self._contents.fetch(file, credentials)
 
+    async def catch_up(self, file: OpenFile) -> None:
+        """Have the bytes of a replicated file that its attributes promise, and all of them in their final place."""
+        if root_ctime(file) != file.known.ctime:
+            with suppress(StatusError):
+                await self._contents.fetch(file, file.opener)
+        if file.draft is not None and file.draft.has_appends:
+            await self._report_for_another(file)
+
+    async def commit_mapped(self) -> None:
+        """Before a name is made, which may announce what a mapping has written: munmap(2) waits for no commit."""
+        for file in list(self._mapped):
+            await self._report_for_another(file)
+
+    async def _report_for_another(self, file: OpenFile) -> None:
+        """If it fails, the writes stay, and their writer is going to hear why."""
+        try:
+            if file.users:
+                with self._files.using(file.object):
+                    await self.report(file)
+        except OperationGivenUp:
+            raise
+        except _FAILURES:
+            pass
+
     # --- contents -----------------------------------------------------------------------------------------------------
 
     def read(self, handle: Handle, offset: int, size: int) -> Coroutine[Any, Any, bytes]:
         """Contents from an offset; short only at the end of the file."""
         return self._contents.read(handle, offset, size)
 
-    async def write(self, handle: Handle, offset: int, data: bytes, before: Callable[[], None] | None = None) -> int:
+    async def write(
+        self,
+        handle: Handle,
+        offset: int,
+        data: bytes,
+        before: Callable[[], None] | None = None,
+        *,
+        appends: bool | None = None,
+        halved: bool = False,
+        mapped: bool = False,
+    ) -> int:
         """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next report.
 
-        ``before`` is called when nothing can come between it and the write any more.
+        ``before`` is called when nothing can come between it and the write any more.  ``appends``: if not as the handle
+        was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
         """
-        if self._writes_never_wait and before is None:
-            return self._contents.write(handle, offset, data)
+        file, appends = handle.file, handle.appends if appends is None else appends
+        is_here = self._files.is_here(file.known)
+        if self._writes_never_wait and before is None and is_here:
+            return self._contents.write(handle, offset, data, appends)
         with self._kernel.waiting(handle):
+            if not is_here and (file.appended_from is not None or not file.dirty):
+                await self._take_over_if_empty(file, handle.credentials)
             await self._contents.prepare_write(handle)
             if data:
-                await self.require_space(handle.file, len(data))
-            async with handle.file.lock:  # apart from truncations and commits
+                await self.require_space(file, len(data))
+            async with file.lock:  # apart from truncations and commits
                 if before is not None:
                     before()
-                return self._contents.write(handle, offset, data) if data else 0
+                written = self._contents.write(handle, offset, data, appends) if data else 0
+                if file.replicated is not None:
+                    if mapped:
+                        self._mapped.add(file)
+                    elif halved or file.replicated.halved is not None:
+                        note_append(file, halved)
+                return written
 
     async def require_space(self, file: OpenFile, size: int) -> None:
         """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
@@ -216,8 +296,16 @@ class FileLayer:
     async def report(self, file: OpenFile) -> None:
         """Tell the attribute object what changed, if anything did."""
         if file.dirty and not file.removed:
-            async with file.lock:
-                await self._reports.report(file)
+            try:
+                await report_whole(file, self._reports)
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_REMOTE or file.appended_from is None:
+                    raise
+                await self._contents.fetch(file, file.writer)
+                await self._take_over_if_empty(file, file.writer)
+                if not self._files.is_here(file.known):
+                    file.appended_from = None
+                await report_whole(file, self._reports)
 
     async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
         """SETATTR without a size, together with unreported changes; False when it must go by itself.
@@ -245,15 +333,42 @@ class FileLayer:
                     await self.report(file)
                 if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
                     await gathering.flush()
+        if handle.writes:
+            _tell_loss(file)
         self._contents.tell_loss(file)
 
     async def fsync(self, handle: Handle) -> None:
         """fsync(2): make contents durable, tell the attribute object, and wait for all queued updates."""
-        file = handle.file
+        await self._make_durable(handle.file)
+        _tell_loss(handle.file)
+        self._contents.tell_loss(handle.file)
+        await self._gathering.sync()
+
+    async def _make_durable(self, file: OpenFile) -> None:
+        changes = file.changes
         await self._contents.sync(file)
         await self.report(file)
-        self._contents.tell_loss(file)
+        file.synced = changes
+
+    async def sync_all(self) -> None:
+        """fsync(2) of a directory: the same for every file in use.  One that fails does not keep the others back."""
+        failure: Exception | None = None
+        for file in self._files.all():
+            try:
+                if file.users and file.synced != file.changes and not file.removed:
+                    with self._files.using(file.object):
+                        await self._make_durable(file)
+                if file.lost is not None:  # which its writer is still to hear
+                    failure = failure or StatusError(file.lost)
+            except OperationGivenUp:
+                raise
+            except _FAILURES as error:
+                failure = failure or error
         await self._gathering.sync()
+        if self._has_untold_loss:
+            failure, self._has_untold_loss = failure or StatusError(nfsstat3.NFS3ERR_IO), False
+        if failure is not None:
+            raise failure
 
     async def sync(self, file: OpenFile) -> None:
         """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
@@ -282,12 +397,16 @@ class FileLayer:
         try:
             if handle.file.dirty:
                 await self.report(handle.file)
-        except (StatusError, OSError, QunfsError) as error:
+        except _FAILURES as error:
             if handle.file.handles == 1:  # or the next release tries again
                 is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
                 self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL)
+                if handle.file in self._mapped:  # no close(2) has told it
+                    self._has_untold_loss = True
             raise
         finally:
+            if handle.file.handles == 1:
+                self._mapped.discard(handle.file)
             self._kernel.released(handle)
             self.abandon(handle)
 
@@ -302,7 +421,7 @@ class FileLayer:
             for file in self._files.all():
                 try:
                     await self.report(file)
-                except (StatusError, OSError, QunfsError) as error:
+                except _FAILURES as error:
                     later = "; the next open does it" if file.replicated is None else ""
                     log.warning("object %x: its last write is not recorded (%s)%s", file.object, error, later)
         finally:
@@ -311,7 +430,14 @@ class FileLayer:
                     log.error("object %x is still open, and its last writes could not be stored: lost", file.object)
 
 
+def _tell_loss(file: OpenFile) -> None:
+    status, file.lost = file.lost, None
+    if status is not None:
+        raise StatusError(status)
+
+
 def _handle(file: OpenFile, credentials: Credentials, flags: int) -> Handle:
     access = flags & os.O_ACCMODE
     appends = bool(flags & os.O_APPEND)
+    file.can_be_mapped |= access == os.O_RDWR
     return Handle(file, credentials, appends=appends, can_map=access == os.O_RDWR, writes=access != os.O_RDONLY)

@@ -168,16 +168,16 @@ class LocalContents:
     async def prepare_write(self, handle: Handle) -> None:
         """There is nothing to wait for."""
 
-    def write(self, handle: Handle, offset: int, data: bytes) -> int:
+    def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
         file, size = handle.file, len(data)
         self._files.require_here(file, to_change=True)
         try:
             fd = self._descriptor(file)
-            if handle.appends:
-                offset = self._kernel.place(handle, offset, size, os.fstat(fd).st_size)
-            if file.time_stands_until and self._kernel.leaves_time(handle, offset, size, os.fstat(fd).st_size):
-                write_all(fd, data, offset)
-                return size
+            if appends and offset != (end := os.fstat(fd).st_size):
+                offset = end
+                self._kernel.misplaced(file)
+            if not (appends and file.dirty):
+                file.appended_from = offset if appends else None
             if not (file.local.marked or file.removed or _shows_in_size(file, offset)):
                 mark(fd)
                 file.local.marked, file.local.cut = True, False
@@ -235,7 +235,7 @@ class LocalContents:
         if result.status in GONE and file.handles:  # removed elsewhere: what is open here lives on
             self._files.removed_elsewhere(file)
             return
-        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty:
+        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.appended_from is None:
             log.error("object %x: another store took its contents over; what was written here is lost", file.object)
         self._files.learn(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)

@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
+import trio
+
 from qunfs.blocks.draft import Draft
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
@@ -74,6 +76,10 @@ class ReplicatedState:
     """Counts the changes that the kernel has had no part in."""
     has_lost_writes: bool = False
     """Whether writes to local contents were dropped for these, and no writer has heard of it."""
+    sending: trio.Event | None = None
+    """While a commit with appends is under way: until it is known whether the replicas have them."""
+    halved: trio.Event | None = None
+    """While the last append may be only a part of what a program has written at once."""
 
 
 @dataclass(eq=False, slots=True)
@@ -104,7 +110,15 @@ class OpenFile:
     writer: Credentials = SUPERUSER
     """Who last changed the contents, if dirty."""
     time_stands_until: float = 0.0
-    """Until when pages of a mapping leave the time as it is, because it was set after them."""
+    """Only ``qunfs.compat`` uses it."""
+    can_be_mapped: bool = False
+    """Whether it has had a handle by which a mapping can write."""
+    synced: int = 0
+    """The number of the last change that an fsync has covered."""
+    appended_from: int | None = None
+    """Of local contents whose unreported changes are all appends: where those begin."""
+    lost: nfsstat3 | None = None
+    """Why writes were dropped, until a writer has heard of it."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
@@ -138,6 +152,8 @@ class OpenFile:
 
     def settle(self, changes: int) -> None:
         """The attribute object knows all changes up to number ``changes``."""
+        if self.appended_from is not None:
+            self.appended_from = max(self.appended_from, self.known.size)
         if self.changes == changes and not self.removed:
             self.dirty, local = False, self.local
             if (local.marked or local.cut) and local.fd is not None:
@@ -181,3 +197,5 @@ class Handle:
     """Those of the file when it was opened."""
     executes: bool = False
     """Opened by the kernel, to be run as a program."""
+    is_direct: bool = False
+    """Whether its writes bypass the kernel's pages."""

@@ -13,8 +13,9 @@ from qunfs.blocks.vault import Vault
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.appending import report_whole
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
@@ -23,13 +24,15 @@ from qunfs.vfs.local import name_contents
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.roots import Roots, is_replicated, may_be_outdated, root_ctime
+from qunfs.vfs.roots import Roots, is_replicated, root_ctime
 from qunfs.vfs.space import Space
 
 log = logging.getLogger(__name__)
 
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
 """Uncommitted bytes of one file; the next write commits them first."""
+_HALVED_FACTOR: Final = 4
+"""How much more a file may hold so that an append stays whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
 """The same for all files together."""
 SIZE_MAX: Final = 1 << 50
@@ -56,7 +59,7 @@ class ReplicatedContents:
     ) -> None:
         self._files, self._reports, self._local, self._kernel = files, reports, local, files.kernel
         files.stores.add(REPLICATED)
-        self._roots = Roots(service, store, files, replication.vault)
+        self._roots = Roots(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self.space: Final = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
@@ -104,6 +107,8 @@ class ReplicatedContents:
             if root_ctime(file) is None:
                 raise StatusError(nfsstat3.NFS3ERR_STALE)
             draft = self._roots.draft_of(file)
+            if draft.appended_from is not None and offset + size > draft.appended_from:
+                await self._place_appends(file)
             self._ahead.reading(file.object, draft, offset, size)
             try:
                 data = await self._read(handle, draft, offset, size)
@@ -114,6 +119,15 @@ class ReplicatedContents:
             self._files.accessed(file.known)
         return data
 
+    async def _place_appends(self, file: OpenFile) -> None:
+        """Commit them before they are read: a follower would see some bytes twice and miss others if they moved."""
+        try:
+            await report_whole(file, self._reports)
+        except OperationGivenUp:
+            raise
+        except _FAILURES:  # a full disk is the writer's concern, and must not hide a log
+            pass
+
     async def _read(self, handle: Handle, draft: Draft, offset: int, size: int) -> bytes:
         base = draft.base
         try:
@@ -123,28 +137,28 @@ class ReplicatedContents:
                 raise
         return await draft.read(offset, size)
 
-    def write(self, handle: Handle, offset: int, data: bytes) -> int:
+    def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
         file = handle.file
         if not is_replicated(file):
-            return self._local.write(handle, offset, data)
-        draft, end = self._roots.draft_of(file), file.size
-        offset = self._kernel.place(handle, offset, len(data), end)
-        _require_size(offset + len(data))
-        shown = file.mtime if file.dirty else file.known.mtime
+            return self._local.write(handle, offset, data, appends)
+        draft = self._roots.draft_of(file)
+        _require_size((draft.size if appends else offset) + len(data))
+        self._kernel.written(file.object, offset + len(data))
         self._held -= draft.held
-        draft.write(offset, data)
+        if appends:
+            if offset != draft.size:
+                self._kernel.misplaced(file)
+            draft.append(data)
+        else:
+            draft.write(offset, data)
         self._held += draft.held
         file.note_change(handle.credentials, self._files.now_ns())
-        if file.time_stands_until and self._kernel.leaves_time(handle, offset, len(data), end):
-            file.mtime = shown
         return len(data)
 
     async def prepare_write(self, handle: Handle) -> None:
-        """Find the end for an append, before which a kernel never asks for attributes; and keep memory in bounds."""
-        file = handle.file
-        if handle.appends and may_be_outdated(file, self._files):
-            await self._catch_up(handle)
-        if file.draft is not None and file.draft.weight >= FILE_HELD_MAX:
+        """Keep memory in bounds."""
+        file, state = handle.file, handle.file.replicated
+        if state is not None and state.draft.weight >= FILE_HELD_MAX * (1 if state.halved is None else _HALVED_FACTOR):
             await self._spill(file)
         if self._held < HELD_MAX:
             return
@@ -172,9 +186,9 @@ class ReplicatedContents:
         while True:
             await trio.sleep(WRITE_BACK_S)
             for file in self._files.all():
-                if file.draft is not None and file.dirty and not file.removed:
-                    with contextlib.suppress(*_FAILURES):  # the writes stay, and fsync or close says why
-                        await self._spill(file)
+                if file.users and file.draft is not None and file.dirty and not file.removed:
+                    with self._files.using(file.object), contextlib.suppress(*_FAILURES):  # fsync or close says why
+                        await report_whole(file, self._reports)
 
     async def _keep_removed(self, replication: Replication) -> None:
         """The collector knows nothing of files that are removed and still open."""

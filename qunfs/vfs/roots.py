@@ -2,7 +2,10 @@
 
 import contextlib
 import errno
+import logging
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -13,14 +16,17 @@ from qunfs.blocks.vault import Vault
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import OpenFile, ReplicatedState
+
+log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 1024
 """Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
@@ -28,8 +34,15 @@ YIELD_EVERY: Final = 128
 """Commits of one file after which a mount pauses.  A loser has to read before it tries again, so it would never win."""
 _YIELD_COMMITS: Final = 8
 _YIELD_MAX_S: Final = 1.0
+_PATIENCE: Final = 4
+"""Attempts that an append loses before it asks the winners for a pause."""
+_WISHED_ATTEMPTS: Final = 4
+"""For how many."""
+_WISH_MAX_S: Final = 10.0
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 """A larger commit is part of a stream, and would only push other blocks out of the cache."""
+
+_Update = Callable[[], Awaitable[SETATTR3res]]
 
 
 def is_replicated(file: OpenFile) -> bool:
@@ -53,7 +66,16 @@ def may_be_outdated(file: OpenFile, files: Files) -> bool:
 class Roots:
     """Methods raise StatusError and OSError."""
 
-    def __init__(self, service: MetadataService, contents: ContentStore, files: Files, vault: Vault) -> None:
+    def __init__(
+        self,
+        service: MetadataService,
+        contents: ContentStore,
+        files: Files,
+        vault: Vault,
+        nursery: trio.Nursery | None = None,
+    ) -> None:
+        """Only appends need the ``nursery``."""
+        self._nursery = nursery
         self._service, self._contents, self._files, self._vault = service, contents, files, vault
         self._kernel = files.kernel
         self._commits: OrderedDict[int, int] = OrderedDict()
@@ -83,6 +105,9 @@ class Roots:
             self._kernel.invalidate(obj)
         if status is not nfsstat3.NFS3_OK:
             return False
+        while file.replicated is not None and file.replicated.sending is not None:  # the root may have those appends
+            with may_give_up():
+                await file.replicated.sending.wait()
         if file.replicated is not None or self._belongs_in_blocks(file, attributes):
             self._rebase(file, Version(root, attributes.size), attributes.ctime)
         return True
@@ -114,9 +139,10 @@ class Roots:
         if state.root_ctime is not None and (file.removed or ctime < state.root_ctime):
             return
         if version != draft.base:
-            draft.base = version
+            draft.rebase(version)
             state.rebases += 1
-            if file.dirty and version != draft.stored:  # caches and make(1) go by the time, so a merge needs its own
+            is_merge = draft.has_appends or version != draft.stored
+            if file.dirty and is_merge:  # caches and make(1) go by the time, so a merge needs its own
                 file.mtime = max(self._files.now_ns(), WALL.after(max(ctime, file.mtime)))
                 self._kernel.invalidate(file.object)
         self._kernel.followed(file.object, version)
@@ -133,7 +159,7 @@ class Roots:
         whole: dict[int, bytes] = {}
         stored = self._files.now_ns()
         has_time_of_write = new.wrote and new.mtime == file.mtime
-        for _ in range(ATTEMPTS):
+        for lost in range(ATTEMPTS):
             asked = self._files.cache.now()
             base, version = None, Version()
             if size != 0:
@@ -148,15 +174,20 @@ class Roots:
             if has_time_of_write:
                 new = new._replace(mtime=file.mtime, when=new.when and file.mtime)
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
-            status, wcc = await self._service.commit(who, file.object, new, base, version.root, stored, guard)
-            if status is nfsstat3.NFS3_OK and wcc.after is not None:
-                if basis is not None and guard == basis.ctime:
+            update = partial(self._service.commit, who, file.object, new, base, version.root, stored, guard)
+            send = self._send_appends if file.draft is not None and file.draft.has_appends else self._send
+            status, wcc = await send(file, update, version, asked)
+            if status is nfsstat3.NFS3_OK:
+                if basis is not None and wcc.after is not None and guard == basis.ctime:
                     basis.ctime = wcc.after.ctime
-                self._committed(file, version, wcc.after, asked)
                 await self._let_others_commit(file.object, self._files.cache.now() - asked)
+                if lost < _PATIENCE and wcc.before is not None:  # else the wish may be its own
+                    await _grant_wish(wcc.before.mtime - wcc.before.ctime)
                 return
             if status is not nfsstat3.RETRY:
                 self._files.check(status, file.object)
+            if lost + 1 >= _PATIENCE and guard is None and self.draft_of(file).has_appends:
+                await self._wish_for_pause(file, self._files.cache.now() - asked)
             if not await self.follow(file, who):
                 raise StatusError(nfsstat3.NFS3ERR_ACCES)
             if file.removed:
@@ -164,6 +195,55 @@ class Roots:
             if self.draft_of(file).base == base:  # so it is the blocks that are too old
                 whole, stored = {}, self._files.now_ns()
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+
+    async def _send(self, file: OpenFile, update: _Update, version: Version, asked: float) -> SETATTR3res:
+        status, wcc = result = await update()
+        if status is nfsstat3.NFS3_OK:
+            if wcc.after is None:
+                raise OutcomeUnknown
+            self._committed(file, version, wcc.after, asked)
+        return result
+
+    async def _send_appends(self, file: OpenFile, update: _Update, version: Version, asked: float) -> SETATTR3res:
+        """Only the answer tells whether to append again: another mount may have appended the same bytes.
+
+        So a task of its own waits for it, and keeps the lock, even if the caller gives up.
+        """
+        state, outcome = self.state_of(file), list[SETATTR3res | Exception]()
+
+        async def send() -> None:
+            try:
+                outcome.append(await self._send(file, update, version, asked))
+            except Exception as error:
+                outcome.append(error)
+                if isinstance(error, OperationGivenUp):
+                    self._drop_writes(file)
+            finally:
+                state.sending = None
+                answered.set()
+                file.lock.release()
+                self._files.unpin(file)
+
+        assert self._nursery is not None
+        self._nursery.start_soon(send)
+        answered = state.sending = trio.Event()
+        file.lock.share()
+        self._files.pin(file.object)
+        with may_give_up():
+            await answered.wait()
+        result = outcome[0] if outcome else OperationGivenUp()
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    def _drop_writes(self, file: OpenFile) -> None:
+        log.error("object %x: its last appends may or may not have arrived, and are not repeated", file.object)
+        state = self.state_of(file)
+        state.draft.begin_at(state.draft.base)
+        file.dirty, file.lost = False, nfsstat3.NFS3ERR_IO
+        self._files.losses.note(file.object, StatusError(file.lost))
+        self._files.cache.forget(file.object)
+        self._kernel.misplaced(file)
 
     def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
         was_local = file.replicated is None
@@ -177,8 +257,26 @@ class Roots:
             with contextlib.suppress(OSError):  # qunfs fsck finds what stays
                 self._contents.discard(file.object)
 
+    async def _wish_for_pause(self, file: OpenFile, attempt_s: float) -> None:
+        """A large append stores all its blocks anew at each attempt, and no regular pause is long enough for that.
+
+        So it sets the mtime to when it expects to be done.  Whoever commits next sees that, and waits so long.
+        """
+        now = max(self._files.now_ns(), WALL.after(file.known.ctime))
+        done = now + int(1e9 * min(_WISHED_ATTEMPTS * attempt_s, _WISH_MAX_S))
+        owner = Credentials(file.known.uid, file.known.gid)  # nobody else may choose a time
+        with contextlib.suppress(OperationRefused):  # this client may not act for the owner
+            await self._service.setattr(owner, file.object, sattr3(mtime=done, when=now))
+
     async def _let_others_commit(self, obj: int, taken_s: float) -> None:
         count = self._commits.get(obj, 0) + 1
         remember(self._commits, obj, count)
         if count % YIELD_EVERY == 0:
             await trio.sleep(min(_YIELD_COMMITS * taken_s, _YIELD_MAX_S))
+
+
+async def _grant_wish(ahead_ns: int) -> None:
+    """A time that is further ahead was set by a program."""
+    if 0 < ahead_ns <= _WISH_MAX_S * 1e9:
+        with contextlib.suppress(OperationGivenUp), may_give_up():  # the commit is done
+            await trio.sleep(ahead_ns / 1e9)

@@ -70,8 +70,10 @@ class Mount:
         self.core, self.store = core, store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
         cache = AttributeCache(1.0)
-        self.kernel = KernelCaches(lambda obj: None, replication and replication.nursery) if has_kernel else None
+        self.kernel = KernelCaches(lambda obj: None, shared=replication is not None) if has_kernel else None
         self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel)
+        if self.kernel:
+            self.kernel.files = self.files
         self.io = FileLayer(self.service, store, self.files, replication)
 
     async def create(self, name=b"f", mode=0o666):

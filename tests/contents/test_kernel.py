@@ -19,6 +19,7 @@ from qunfs.cluster.changing import add_client
 from qunfs.host import mounts
 from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
+from tests.fuse.test_appending import write_in_place
 from tests.support.programs import QUNFS, stopped
 
 FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
@@ -131,6 +132,14 @@ def test_a_descriptor_can_stop_appending(paths):
         os.write(fd, b"....")
         fcntl(fd, F_SETFL, 0)
         os.pwrite(fd, b"x", 1)
+    assert there.read_bytes() == b".x.."
+
+
+def test_one_write_can_stop_appending(paths):
+    here, there = paths
+    with opened(here, os.O_WRONLY | os.O_APPEND | os.O_CREAT) as fd:
+        os.write(fd, b"....")
+        write_in_place(fd, b"x", 1)
     assert there.read_bytes() == b".x.."
 
 
@@ -251,7 +260,6 @@ def test_programs_can_be_killed_while_the_block_servers_are_away(machines, paths
 
 @pytest.mark.parametrize(("grows", "readers"), [(False, 3), (True, 1), (True, 3)])
 def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, readers):
-    """The kernel raises a size before it drops the last page, so another reader can see zeros behind the old end."""
     (here, there), closed = paths, [0]
     there.write_bytes(bytes(9000))
 
@@ -269,7 +277,7 @@ def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, re
                 data = how(fd, None)
             size = 9000 + grows * least * 1000
             assert len(data) >= size
-            assert min(data if readers == 1 else data[:size]) >= least
+            assert min(data) >= least
 
     with ThreadPoolExecutor(4) as pool:
         writing = pool.submit(write)

@@ -174,17 +174,6 @@ async def test_cached_blocks_cost_no_message(mount, blocks):
     assert blocks.gets == 1
 
 
-@pytest.mark.parametrize(("end", "taken"), [(2, 1), (100, 0), (100, 50), (100, 99)])
-async def test_an_append_finds_the_end_when_the_kernel_has_not_taken_the_last_answer(mount, end, taken):
-    one, two = mount(), mount()
-    obj = await one.create()
-    await two.put(obj, b"." * end)
-    for size in range(end + 1):
-        one.kernel.sizes.answered(obj, size)
-    await one.put(obj, b"x", taken, os.O_WRONLY | os.O_APPEND)
-    assert await two.get(obj) == b"." * end + b"x"
-
-
 async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
     one, two, count = mount(), mount(), 120  # which fit into the memory
     obj, data = await one.create(), random.Random(2).randbytes(count * BLOCK_BYTES)
@@ -202,14 +191,14 @@ async def test_a_stream_is_cached_only_when_it_is_read_again(mount, blocks):
     assert fetched[2] == 0
 
 
-async def test_a_write_in_place_stays_there_while_the_size_is_in_doubt(mount):
+async def test_a_write_in_place_stays_there(mount):
     """By a descriptor from which fcntl(2) has taken O_APPEND."""
     one, two = mount(), mount()
     obj = await one.create()
     await two.put(obj, b"....")
-    for size in (1, 4):
-        one.kernel.sizes.answered(obj, size)
-    await one.put(obj, b"x", 2, os.O_WRONLY | os.O_APPEND)
+    handle = await one.open(obj, os.O_WRONLY | os.O_APPEND)
+    await one.io.write(handle, 2, b"x", appends=False)
+    await one.io.release(handle)
     assert await two.get(obj) == b"..x."
 
 

@@ -1,5 +1,6 @@
 """O_APPEND: the end is where the contents end, and not where the kernel took it to be."""
 
+import errno
 import mmap
 import os
 from pathlib import Path
@@ -16,6 +17,26 @@ def append(path: Path, *pieces: bytes) -> None:
     for piece in pieces:
         assert os.write(fd, piece) == len(piece)
     os.close(fd)
+
+
+def write_in_place(fd: int, data: bytes, offset: int) -> None:
+    try:
+        os.pwritev(fd, [data], offset, 0x20)
+    except OSError as error:
+        if error.errno != errno.EOPNOTSUPP:
+            raise
+        pytest.skip("this kernel has no RWF_NOAPPEND")
+
+
+def test_one_write_can_stop_appending(m):
+    fd = os.open(m / "f", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+    try:
+        os.write(fd, b"....")
+        write_in_place(fd, b"x", 1)
+    finally:
+        os.close(fd)
+    append(m / "f", b"!")
+    assert (m / "f").read_bytes() == b".x..!"
 
 
 def test_nothing_is_left_before_what_is_appended_after_a_truncation_elsewhere(mounter, namespace):
@@ -58,3 +79,17 @@ def test_pages_of_a_mapping_stay_where_they_are(m, size):
     (m / "f").write_bytes(b"." * size)
     in_child(write)  # the replicas are in this process, and a mapping holds the interpreter
     assert (m / "f").read_bytes() == b"start" + b"." * (size - 8) + b"end" + b"appended"
+
+
+def test_a_log_that_stays_open_goes_on_when_another_mount_empties_it(mounter, namespace):
+    a, b = mounter(namespace, "a"), mounter(namespace, "b")
+    (a.path / "log").write_bytes(b"x" * 100)
+    log = os.open(a.path / "log", os.O_WRONLY | os.O_APPEND)
+    for notice in (lambda: None, (a.path / "log").read_bytes):
+        (b.path / "log").write_bytes(b"")
+        notice()
+        os.write(log, b"one line\n")
+        os.fsync(log)
+        assert (a.path / "log").read_bytes() == b"one line\n"
+    os.close(log)
+    assert (a.unmount(), b.unmount()) == (0, 0)

@@ -200,6 +200,17 @@ def test_a_time_set_after_writing_through_a_mapping_stays(m, size):
     assert (m / "f").stat().st_mtime_ns > 2_000_000_000
 
 
+def test_a_mapping_that_is_written_after_a_time_was_set_moves_it(m):
+    def write():
+        with (m / "f").open("r+b") as file, mmap.mmap(file.fileno(), 8192) as mapped:
+            os.utime(m / "f", ns=(1, 2_000_000_000))
+            mapped[:4] = b"page"
+
+    (m / "f").write_bytes(bytes(8192))
+    in_child(write)
+    assert (m / "f").stat().st_mtime_ns > 2_000_000_000
+
+
 def test_a_write_after_a_time_was_set_moves_it_though_the_file_is_mapped(m):
     def write():
         with (m / "f").open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 8192) as mapped:

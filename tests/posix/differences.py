@@ -57,7 +57,7 @@ DIFFERENCES: Final = (
     ),
     Difference(
         "A write through a shared mapping by somebody other than root clears set-id bits, as `write` does.",
-        "A FUSE request to write pages back looks like any other write; clearing is the safe side.",
+        "Replicas clear them with every change of contents, which is the safe side.",
         (("mmap", "set_id_bits_stay"),),
     ),
     Difference(

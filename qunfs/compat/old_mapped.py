@@ -1,9 +1,4 @@
-"""Times that are set on a file while a program has it mapped.
-
-The kernel writes the pages of a mapping back when it likes, and that may be after the program has set the file's time.
-Its request looks like any other write.  So for a while whole pages within the file leave a time as it is that was set
-while such a mapping was there; any other write moves it.
-"""
+"""``qunfs.fuse_client.mapped`` of the releases.  Nothing in this project uses it."""
 
 import mmap
 import time
@@ -12,12 +7,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import mode_once_written
 from qunfs.vfs.open_file import OpenFile
-
-__getattr__ = attributes_of(__name__)
 
 WRITTEN_BACK_S: Final = 40.0
 """When the kernel has written what was in a mapping at a time: pages are old after 30 s, and looked for every 5."""

@@ -1,10 +1,4 @@
-"""Having the kernel open a file again when another mount has changed its size.
-
-The answer to an open cannot carry a size, and sendfile(2), mappings and appends go by the one that the kernel has,
-even if it is void.  After ESTALE the kernel asks and tries again, but only once: a second ESTALE reaches the program.
-It would throw the answers away if the attributes were voided meanwhile.  So the threads that open a file take turns,
-and voiding waits for the end of a turn.
-"""
+"""``qunfs.fuse_client.reopening`` of the releases.  Nothing in this project uses it."""
 
 import errno
 import functools
@@ -17,7 +11,7 @@ import pyfuse3
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.kernel_sizes import KernelSizes
+from qunfs.compat.old_kernel_sizes import KernelSizes
 from qunfs.vfs.open_file import OpenFile
 
 P = ParamSpec("P")

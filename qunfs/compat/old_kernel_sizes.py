@@ -1,8 +1,4 @@
-"""The sizes that the kernel has of files whose contents are replicated.
-
-It takes a size from an answer only when the thread that asked runs again, and not at all if it has heard anything else
-of the file since it asked.  So a size that differs from the last is in doubt until ``reopening`` has made sure of it.
-"""
+"""``qunfs.fuse_client.kernel_sizes`` of the releases.  Nothing in this project uses it."""
 
 from collections import OrderedDict
 from dataclasses import dataclass

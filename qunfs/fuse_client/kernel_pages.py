@@ -1,0 +1,136 @@
+"""Keeping the kernel's pages and size of a replicated file in step, so that no program reads zeros that are not there.
+
+The kernel fills a file's last page with zeros.  When an answer shows a greater size, it takes that first and drops the
+page afterwards, and a reader in between gets the zeros.  So the mount has it ignore such answers for an open file
+(kernel_caches.py), has it drop the pages, and only then raises the size, by storing the file's last byte.  That also
+serves an open, whose answer cannot carry the size that sendfile(2) and appends go by.
+
+Dropping pages waits for reads under way and writes dirty ones.  So it takes a thread, and no file's lock may be held.
+"""
+
+import errno
+import mmap
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import pyfuse3
+import trio
+
+from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.vfs.appending import note_append
+from qunfs.vfs.cheap_lock import may_give_up
+from qunfs.vfs.files import Files
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.open_file import Handle, OpenFile
+
+_FULL_BYTES: Final = 255 * mmap.PAGESIZE
+"""A request has at most 256 pages, of which the first may be nearly empty."""
+
+
+def is_direct(handle: Handle) -> bool:
+    """Whether a handle's writes bypass the pages, in which an append would lie where it may not stay.
+
+    One that also reads cannot: the kernel would refuse to map it.
+    """
+    return handle.appends and handle.writes and not handle.can_map and handle.file.replicated is not None
+
+
+def may_be_halved(offset: int, size: int, *, direct: bool) -> bool:
+    """Whether the kernel may have cut a write behind this request: it is full, or ends with a partial first page."""
+    return size >= _FULL_BYTES or (not direct and size < mmap.PAGESIZE and (offset + size) % mmap.PAGESIZE == 0)
+
+
+class KernelPages:
+    """Of one mount."""
+
+    def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
+        self._kernel, self._files, self._layer = kernel, files, layer
+        kernel.files = files
+
+    async def raise_size(self, file: OpenFile) -> None:
+        """Have the kernel know that an open file is at least as long as it is known to be here."""
+        if not self._kernel.lags(file) or file.draft is None:
+            return
+        with self._files.using(file.object):
+            await self._layer.catch_up(file)
+            size, last = file.draft.size, b""
+            with suppress(OSError):  # whoever reads it is going to hear why; the kernel takes the next answer instead
+                last = await file.draft.read(size - 1, 1) if size else b""
+            await self._tell(file, _extend, file.object, size, last)
+            had = self._kernel.size_of(file.object)
+            had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
+
+    async def before_answer(self, entry: pyfuse3.EntryAttributes) -> pyfuse3.EntryAttributes:
+        """For the requests by which reads get their size, and for those whose answer the kernel never ignores."""
+        file = self._files.find(entry.st_ino)
+        if file is not None and self._kernel.lags(file):
+            await self.raise_size(file)
+            self._kernel.answered(file.object, entry.st_size)
+        return entry
+
+    async def refresh(self, file: OpenFile) -> None:
+        """Have the kernel forget all that it has of a file."""
+        await self._tell(file, _drop, file.object)
+        await self.raise_size(file)
+
+    async def write_back(self, file: OpenFile) -> None:
+        """Have the kernel send what programs have written to mappings."""
+        if file.can_be_mapped:
+            await self._tell(file, _drop, file.object)
+
+    async def _tell(self, file: OpenFile, call: Callable[..., None], *arguments: object) -> None:
+        self._kernel.invalidate(file.object)
+        with may_give_up():
+            await trio.to_thread.run_sync(call, *arguments, abandon_on_cancel=True)
+        self._kernel.invalidate(file.object)
+
+    async def read(self, handle: Handle, offset: int, size: int) -> bytes:
+        """A short answer makes the kernel lower its size, unless it has heard of the file since it asked.
+
+        Then it would show zeros up to its size.  After an error it asks once more.
+        """
+        had = self._kernel.size_of(handle.file.object)
+        news, had.is_read = had.news, True
+        data = await self._layer.read(handle, offset, size)
+        end = offset + len(data)
+        if len(data) < size and end < had.most:
+            had.lower(end)
+            if had.news != news and had.most > handle.file.size:
+                raise pyfuse3.FUSEError(errno.ESTALE)
+            if had.news == news:
+                had.most = end
+        return data
+
+    async def write(self, handle: Handle, offset: int, data: bytes, flags: int, thread: int, *, mapped: bool) -> int:
+        """Of replicated contents.  ``flags`` are those that the descriptor has now."""
+        file, direct = handle.file, handle.is_direct
+        appends = self._kernel.is_append(file, offset, flags)
+        halved = appends and may_be_halved(offset, len(data), direct=direct)
+        written = await self._layer.write(handle, offset, data, appends=appends, halved=halved, mapped=mapped)
+        if halved:
+            self._kernel.size_of(file.object).appender = thread
+        if direct and file.handles > 1 and (had := self._kernel.size_of(file.object)).is_read:
+            had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
+            with self._kernel.waiting(handle):
+                await self._tell(file, _drop, file.object)
+        return written
+
+    def returned(self, file: OpenFile, thread: int) -> None:
+        """A thread closes a file, so no more is going to come of its last write."""
+        is_halved = file.replicated is not None and file.replicated.halved is not None
+        if is_halved and thread and self._kernel.size_of(file.object).appender == thread:
+            note_append(file, False)
+
+
+def _drop(inode: int) -> None:
+    with suppress(OSError):  # the kernel does not know the inode, or the mount has ended
+        pyfuse3.invalidate_inode(inode)
+
+
+def _extend(inode: int, size: int, last: bytes) -> None:
+    _drop(inode)
+    if last:
+        with suppress(OSError):
+            pyfuse3.notify_store(inode, size - 1, last)
+        _drop(inode)  # the byte may have been written over meanwhile

@@ -1,0 +1,64 @@
+"""What commits a file besides its own close: a sync of a directory, and a new name."""
+
+import errno
+import os
+
+import pytest
+
+from qunfs.vfs.errors import StatusError
+from tests.vfs.test_both_kinds import at_replicas
+
+
+async def two_written(one, **how):
+    handles = [await one.open(await one.create(name)) for name in (b"f", b"g")]
+    for handle in handles:
+        await one.io.write(handle, 0, b"data", **how)
+    return handles
+
+
+async def sizes(one, handles):
+    return [(await at_replicas(one, handle.file.object)).size for handle in handles]
+
+
+async def test_a_directorys_sync_commits_every_open_file(start):
+    one = start()
+    handles = await two_written(one)
+    await one.io.sync_all()
+    assert await sizes(one, handles) == [4, 4]
+
+
+async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, monkeypatch):
+    one, synced = mount(replicated=False), []
+    bad, good = handles = await two_written(one)
+
+    def fsync(fd):
+        if fd == bad.file.local.fd:
+            raise OSError(errno.EIO, "bad disk")
+        synced.append(fd)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    for _ in range(2):
+        with pytest.raises(OSError, match="Errno 5"):
+            await one.io.sync_all()
+    assert synced.count(good.file.local.fd) == 1
+    assert await sizes(one, handles) == [0, 4]
+
+
+async def test_it_tells_of_mapped_pages_that_were_lost_behind_the_close(mount, blocks):
+    one = mount()
+    first, _ = await two_written(one, mapped=True)
+    blocks.is_full = True
+    with pytest.raises(OSError, match="full"):
+        await one.io.release(first)
+    blocks.is_full = False
+    with pytest.raises(StatusError, match="NFS3ERR_IO"):
+        await one.io.sync_all()
+    await one.io.sync_all()
+
+
+@pytest.mark.parametrize("mapped", [False, True])
+async def test_a_name_waits_for_mapped_pages(mount, mapped):
+    one = mount()
+    handles = await two_written(one, mapped=mapped)
+    await one.io.commit_mapped()
+    assert await sizes(one, handles) == [4 * mapped] * 2
