@@ -1,6 +1,7 @@
 """Keeps cached names, attributes and listings in step with the updates that this mount makes."""
 
 import contextlib
+from collections.abc import Callable
 from types import TracebackType
 
 import pyfuse3
@@ -27,7 +28,7 @@ class _Changing:
     taken effect, so the attributes of its objects are dropped too.
     """
 
-    __slots__ = ("_cache", "_directories", "_names", "_objects", "_places")
+    __slots__ = ("_cache", "_directories", "_doubt", "_names", "_objects", "_places")
 
     def __init__(
         self,
@@ -36,9 +37,10 @@ class _Changing:
         directories: Directories,
         places: tuple[tuple[int, bytes], ...],
         objects: tuple[int | None, ...],
+        doubt: Callable[[int], object],
     ) -> None:
         self._names, self._cache, self._directories = names, cache, directories
-        self._places, self._objects = places, objects
+        self._places, self._objects, self._doubt = places, objects, doubt
 
     def __enter__(self) -> None:
         for directory, _ in self._places:
@@ -54,7 +56,7 @@ class _Changing:
         if isinstance(error, OperationGivenUp):
             for obj in filter(None, self._objects):
                 self._cache.forget(obj)
-                void_in_kernel(obj)
+                self._doubt(obj)
         for directory, _ in self._places:
             self._names.updated(directory)
             self._directories.changed(directory)
@@ -63,7 +65,9 @@ class _Changing:
 class CacheUpdates:
     """Applies the outcome of each update to the caches."""
 
-    def __init__(self, files: Files, directories: Directories) -> None:
+    def __init__(self, files: Files, directories: Directories, doubt: Callable[[int], object] = void_in_kernel) -> None:
+        """``doubt`` is told of objects that an update may or may not have changed."""
+        self._doubt = doubt
         self._files = files
         self._directories = directories
         self._cache = files.cache
@@ -71,7 +75,7 @@ class CacheUpdates:
 
     def changing(self, *places: tuple[int, bytes], objects: tuple[int | None, ...] = ()) -> _Changing:
         """A context manager around an update of these objects and ``places``, each a directory and a name."""
-        return _Changing(self._names, self._cache, self._directories, places, objects)
+        return _Changing(self._names, self._cache, self._directories, places, objects, self._doubt)
 
     def names_changed(self, directory: int, wcc: wcc_data, names: dict[bytes, int], asked: float) -> None:
         """An update bound names in a directory to objects, or to ABSENT."""

@@ -4,10 +4,12 @@
 """
 
 import errno
+from typing import Final
 
 import pyfuse3
 
 from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.places import Places
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -24,6 +26,7 @@ class AttributeReader:
         self._files = files
         self._entry_timeout = entry_timeout
         self._cache = files.cache
+        self.places: Final = Places(entry_timeout, files.cache.now)
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
         """Attributes of an object, not older than the attribute time-out, and when they were asked for."""

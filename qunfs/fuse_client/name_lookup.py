@@ -1,5 +1,6 @@
 """LOOKUP: where a name becomes an object, from the name cache if that is safe, otherwise from the service."""
 
+import errno
 import logging
 import os
 from collections.abc import Callable
@@ -7,21 +8,22 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.cache_updates import void_in_kernel
 from qunfs.fuse_client.creating import flags_of_creation
 from qunfs.fuse_client.credentials import SUPERUSER
+from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.errors import handler
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
-from qunfs.nfs.service import MetadataService
+from qunfs.fuse_client.paths import Paths
+from qunfs.fuse_client.purposes import Purpose, is_of_new_name, purpose_of
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.errors import StatusError
+from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import ABSENT
 
@@ -30,9 +32,6 @@ log = logging.getLogger(__name__)
 JUST_NOW_S: Final = 0.01
 """An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
 
-_CONCLUSIVE: Final = (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
-"""The statuses of a LOOKUP that tell whether the name exists."""
-
 
 class LastLookup:
     """The latest LOOKUP or GETATTR that went to the service.  An open that follows at once reuses its attributes."""
@@ -40,10 +39,17 @@ class LastLookup:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._last = (0, 0, 0.0)
+        self._purpose: Purpose | None = None
 
-    def record(self, inode: int, pid: int, asked: float) -> None:
-        """The attributes of an object were fetched for a process."""
-        self._last = (inode, pid, asked)
+    def record(self, inode: int, pid: int, asked: float, purpose: Purpose | None = None) -> None:
+        """The attributes of an object were fetched for a process; ``purpose``: that of a LOOKUP."""
+        self._last, self._purpose = (inode, pid, asked), purpose
+
+    def of_open(self, inode: int, pid: int, *, writes: bool) -> float | None:
+        """When the open that arrives now has asked for its name, if it has.  One that writes must be certain."""
+        purpose, self._purpose = self._purpose, None
+        is_own = purpose is Purpose.OPENS or (purpose is Purpose.UNKNOWN and not writes)
+        return self._last[2] if is_own and self.was_just_now(inode, pid) else None
 
     def was_just_now(self, inode: int, pid: int) -> bool:
         """Whether that request was most likely part of the open(2) that arrives now.
@@ -60,7 +66,8 @@ class NameLookup:
 
     def __init__(
         self,
-        service: MetadataService,
+        paths: Paths,
+        dentries: Dentries,
         files: Files,
         directories: Directories,
         attributes: AttributeReader,
@@ -69,7 +76,9 @@ class NameLookup:
         entry_timeout: float,
         revalidate: bool,
     ) -> None:
-        self._service = service
+        self._paths = paths
+        self._dentries = dentries
+        self._places = attributes.places
         self._files = files
         self._directories = directories
         self._attributes = attributes
@@ -79,6 +88,23 @@ class NameLookup:
         self._cache = files.cache
         self._names = files.names
         self._own = Credentials(os.geteuid(), os.getegid())
+
+    async def lookup(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> pyfuse3.EntryAttributes:
+        """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has come by a wrong name."""
+        if self._paths.walks_again(thread):
+            try:
+                entry = await self.from_service(parent, name, credentials, thread)
+            except StatusError:
+                self._paths.missed(thread)
+                raise
+            self._paths.arrived(thread, parent, name, entry.st_ino)
+        else:
+            entry = self.from_cache(parent, name, credentials, thread) or await self.from_service(
+                parent, name, credentials, thread
+            )
+        if is_directory(entry.st_ino) and name != b"..":
+            await self._dentries.make_way(parent, entry.st_ino)
+        return entry
 
     def from_cache(
         self, parent: int, name: bytes, credentials: Credentials, thread: int
@@ -101,26 +127,45 @@ class NameLookup:
         attributes, asked = held
         if self._cache.left(asked) <= 0 and (found.sticky or not _owns(credentials, attributes)):
             return None
+        if not self._may_answer_present(parent, name, found.object, thread):
+            return None
+        self._places.told(parent, name, found.object, found.asked)
         return self._attributes.entry(attributes, asked, found.asked)
 
     async def from_service(
         self, parent: int, name: bytes, credentials: Credentials, thread: int
     ) -> pyfuse3.EntryAttributes:
         """Send a LOOKUP and cache what it finds; raises StatusError if it fails."""
-        asked = self._cache.now()
-        result = await self._service.lookup(credentials, parent, name)
-        self._files.learn(result.dir_attributes, asked)
-        if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
-            self._names.found(result.dir_attributes, [(name, result.object)], asked)
+        asked, expected = self._cache.now(), self._names.object_at(parent, name)
+        lease = self._files.gathering.lease_on(expected) if expected else b""
+        result, came_right = await self._paths.lookup(parent, name, credentials, thread)
+        purpose = purpose_of(thread) if self._revalidate and result.status is nfsstat3.NFS3_OK else None
+        if not came_right and purpose in (None, Purpose.CREATES, Purpose.CLAIMS):  # no later request would tell
+            self._send_back(parent, name, expected, thread)
         if result.status == nfsstat3.NFS3ERR_NOENT:
             if not self._revalidate or self._creation_flags(parent, credentials, thread):
                 await self._directories.found_nothing(parent, credentials)
             raise StatusError(result.status)
         if result.status == nfsstat3.NFS3ERR_IO:
             log.error("directory %x: %r names an object that is not there: run qunfs fsck", parent, name)
+        if result.status in GONE:
+            self._paths.refused(thread, parent)
         self._files.check(result.status, parent)
-        self._last_lookup.record(result.object, thread, asked)
-        return self._attributes.entry(self._attributes.learn(result.obj_attributes, asked), asked)
+        attributes = self._attributes.learn(result.obj_attributes, asked)
+        self._last_lookup.record(result.object, thread, asked, purpose)
+        if name != b"..":
+            self._places.told(parent, name, result.object, asked, lease if result.object == expected else b"")
+        return self._attributes.entry(attributes, asked)
+
+    def _send_back(self, parent: int, name: bytes, expected: int | None, thread: int) -> None:
+        """Have the kernel walk its path again, if there is a way."""
+        is_new = is_of_new_name(thread)
+        if is_new:  # the request that makes the name gets ESTALE
+            raise StatusError(nfsstat3.NFS3ERR_NOENT)
+        if is_new is not None:
+            if not self._dentries.take(parent, name, expected):  # otherwise it asks once more before it starts over
+                self._paths.refused(thread, parent)
+            raise pyfuse3.FUSEError(errno.ESTALE)
 
     @handler
     async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
@@ -137,8 +182,16 @@ class NameLookup:
                 attributes, asked = await self._attributes.get(obj, self._own)
         except (StatusError, OperationRefused, OSError):
             return None
-        void_in_kernel(parent)
+        self._dentries.void(parent)
         return self._attributes.entry(attributes, asked, asked - self._entry_timeout)
+
+    def _may_answer_present(self, parent: int, name: bytes, obj: int, thread: int) -> bool:
+        """Not for an exclusive creation, which would fail by it; nor for an open, which would have to ask next."""
+        if not self._revalidate:
+            return True
+        if self._paths.is_delegated(parent, name, obj) and not self._paths.doubts(thread, parent):
+            return True
+        return purpose_of(thread) is Purpose.LOOKS
 
     def _may_answer_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
         """Whether a name that is cached as absent may be reported so without asking the service.

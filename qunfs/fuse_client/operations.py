@@ -3,6 +3,7 @@
 The handlers pass the work on:
 
 * ``name_lookup``: a name becomes an object
+* ``paths``, ``opening``: whether the names that the kernel has cached still hold
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
@@ -26,6 +27,7 @@ from qunfs.fuse_client import lock_requests
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.errors import handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
@@ -37,12 +39,15 @@ from qunfs.fuse_client.late_truncations import CAPABILITIES, LateTruncations
 from qunfs.fuse_client.lock_requests import LockHandler
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
+from qunfs.fuse_client.opening import Opener
+from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT
 from qunfs.vfs.appending import note_append
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
@@ -76,8 +81,12 @@ class QunfsOperations(pyfuse3.Operations):
         gathering: Gathering | None = None,
         replication: Replication | None = None,
         noatime: bool = False,
+        top: int = ROOT,
     ) -> None:
-        """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again."""
+        """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again.
+
+        ``top`` is the directory that is mounted.
+        """
         super().__init__()
         self._service = service
         self._gathering = gathering or Gathering()
@@ -101,16 +110,20 @@ class QunfsOperations(pyfuse3.Operations):
         files.keeps_atimes = noatime
         self._directories = directories = Directories(service, files, names)
         self._last_lookup = LastLookup(self._cache.now)
-        caches = CacheUpdates(files, directories)
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
+        self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
+        self._opener = Opener(self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None)
+        dentries = Dentries(attributes.places, names, top)
+        caches = CacheUpdates(files, directories, dentries.doubt)
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._layer, self._handles
         )
         self._name_lookup = NameLookup(
-            service,
+            self.paths,
+            dentries,
             files,
             directories,
             attributes,
@@ -118,7 +131,7 @@ class QunfsOperations(pyfuse3.Operations):
             entry_timeout=entry_timeout,
             revalidate=revalidate,
         )
-        self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches)
+        self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches, self.paths)
         self._directory_reader = DirectoryReader(directories, attributes, self._capabilities)
         self._xattrs = ExtendedAttributes(service, files, credentials, caches)
 
@@ -161,6 +174,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
+    @retried(opens=False)
     @handler
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
@@ -181,6 +195,8 @@ class QunfsOperations(pyfuse3.Operations):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
+        if fields.update_size and fh is None:
+            await self.paths.require_own(self._credentials.of(ctx), ctx.pid, inode)
         file = self._files.find(inode)
         if fields.update_size or file is None:
             return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
@@ -207,20 +223,12 @@ class QunfsOperations(pyfuse3.Operations):
         credentials = self._credentials.of(ctx)
         if name == b".":
             return self._attributes.entry(*await self._attributes.get(parent_inode, credentials))
-        known = self._name_lookup.from_cache(parent_inode, name, credentials, ctx.pid)
-        if known is not None:
-            return known
-        return await self._name_lookup.from_service(parent_inode, name, credentials, ctx.pid)
+        return await self._name_lookup.lookup(parent_inode, name, credentials, ctx.pid)
 
+    @retried(opens=False)
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        asked = self._cache.now()
-        result = await self._service.readlink(self._credentials.of(ctx), inode)
-        self._files.check(result.status, inode)
-        if result.symlink_attributes is not None:
-            self._files.learn(result.symlink_attributes, asked)
-            self._files.accessed(result.symlink_attributes)
-        return result.data
+        return await self._opener.readlink(self._service, inode, self._credentials.of(ctx), ctx.pid)
 
     @handler
     async def mknod(
@@ -294,22 +302,25 @@ class QunfsOperations(pyfuse3.Operations):
             if not writers:
                 del self._writers[handle.file]
 
+    @retried(opens=True)
     @handler
     async def create(
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
+        await self.paths.require(credentials, ctx.pid, parent_inode)
         await self._layer.commit_mapped()
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         number = self._register(handle, ctx.pid, flags)
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
 
+    @retried(opens=True)
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
         flags = self._truncations.flags_for(inode, flags)
-        handle = await self._layer.open(inode, flags, credentials, self._last_lookup.was_just_now(inode, ctx.pid))
+        handle = await self._opener.open(inode, flags, credentials, ctx.pid)
         try:
             await self._pages.raise_size(handle.file)
         except BaseException:
@@ -356,10 +367,12 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- directories --------------------------------------------------------------------------------------------------
 
-    @prompt_handler
-    def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
+    @retried(opens=True)
+    @handler
+    async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         number = next(self._numbers)
         self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
+        await self._opener.opendir(inode, self._credentials.of(ctx), ctx.pid)
         self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
         return number
 

@@ -1,6 +1,7 @@
 """READDIR: hands the entries of an open directory to the kernel.  ``directories`` fetches and holds the pages."""
 
 from collections.abc import Sequence
+from typing import Final
 
 import pyfuse3
 
@@ -13,6 +14,8 @@ from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import entryplus3
 from qunfs.vfs.errors import StatusError
+
+_DOTS: Final = (b".", b"..")
 
 
 class DirectoryReader:
@@ -34,6 +37,8 @@ class DirectoryReader:
                 shown = self._attributes.entry(*self._attributes.newest(entry.name_attributes, asked), asked)
             if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
                 return
+            if entry.name_attributes is not None and entry.name not in _DOTS:
+                self._attributes.places.told(listing.object, entry.name, entry.fileid, asked)
 
     async def _page(self, listing: OpenDirectory, start_id: int) -> tuple[Sequence[entryplus3], float]:
         """The next entries; after a refusal, asked for again as the superuser if a capability allows reading."""

@@ -71,6 +71,11 @@ class NamingProcedures(Procedures):
                 return LOOKUP3res(nfsstat3.NFS3ERR_IO, dir_attributes=reply.attributes(dir))
         return LOOKUP3res(nfsstat3.NFS3ERR_JUKEBOX)
 
+    async def find(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> LOOKUP3res:
+        """LOOKUP without the attributes of what it finds."""
+        reply = await self._query(cred, "dir.find", dir, name)
+        return LOOKUP3res(reply.status, reply.result[0] if reply.ok else 0, None, reply.attributes(dir))
+
     async def _lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> tuple[Reply, Reply]:
         """The directory's reply and the child's own; the child may be gone by the time that it is asked."""
         if not_a_directory(dir):

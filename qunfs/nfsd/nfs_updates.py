@@ -16,6 +16,7 @@ from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_h
 from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.moving import outlast_belief
 
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
@@ -144,6 +145,7 @@ class Updates:
             grant.credentials, grant.obj, name, to_dir, to_name, before_replacing=self._data.before_replacing
         )
         self._data.lost_link(got.replaced_attributes)
+        await outlast_belief(got)
         status = got.unfit or got.status  # clients hand it to rename(2) as it is
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
 

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
@@ -12,6 +13,7 @@ import trio
 
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
+from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import is_file
@@ -65,6 +67,15 @@ class Gathering:
         """From now on, of each file whose commit is among those."""
         if self._client is not None:
             self._client.holder.sender.on_lost_writes = to
+
+    def lease(self) -> bytes:
+        """The mount's lease; empty unless it is valid."""
+        tenure = None if self._client is None else self._client.holder.tenure
+        return tenure.lease if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()) else b""
+
+    def lease_on(self, obj: int) -> bytes:
+        """The same if an object is delegated.  While that lease is valid, no other client changes the object."""
+        return self.lease() if self._client is not None and self._client.holder.tenure.copies.has(obj) else b""
 
     def is_unsent(self, obj: int) -> bool:
         """Whether an object has gathered updates."""

@@ -84,10 +84,13 @@ class FileLayer:
         credentials: Credentials,
         looked_up: bool = False,
         permit: Callable[[fattr3], None] | None = None,
+        *,
+        fetched: bool = False,
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
         ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
+        ``fetched``: the caller uses the file, and has done what :meth:`fetch` does.
         ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
         """
         writing = flags & os.O_ACCMODE != os.O_RDONLY
@@ -98,7 +101,7 @@ class FileLayer:
             cached = self._files.cached(obj) if looked_up or not self._revalidate else None
             if cached is not None and cached[0].store == self._store.identity:  # others change without a word to us
                 self._files.learn(*cached)
-            else:
+            elif not fetched:
                 await self._contents.fetch(file, credentials)
             if permit is not None:
                 permit(file.known)
@@ -189,6 +192,10 @@ class FileLayer:
             file.attributes = attributes
         self._contents.opened(file, attributes)
         return _handle(file, credentials, flags)
+
+    async def fetch(self, file: OpenFile, credentials: Credentials) -> None:
+        """Learn from the replicas what a file is now."""
+        await self._contents.fetch(file, credentials)
 
     async def know(self, file: OpenFile, credentials: Credentials) -> None:
         """Have attributes of a file, not older than the attribute time-out.  A root is never cached."""
