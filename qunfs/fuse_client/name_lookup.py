@@ -40,16 +40,18 @@ class LastLookup:
         self._now = now
         self._last = (0, 0, 0.0)
         self._purpose: Purpose | None = None
+        self._answered = 0.0
 
     def record(self, inode: int, pid: int, asked: float, purpose: Purpose | None = None) -> None:
         """The attributes of an object were fetched for a process; ``purpose``: that of a LOOKUP."""
-        self._last, self._purpose = (inode, pid, asked), purpose
+        self._last, self._purpose, self._answered = (inode, pid, asked), purpose, self._now()
 
     def of_open(self, inode: int, pid: int, *, writes: bool) -> float | None:
         """When the open that arrives now has asked for its name, if it has.  One that writes must be certain."""
         purpose, self._purpose = self._purpose, None
         is_own = purpose is Purpose.OPENS or (purpose is Purpose.UNKNOWN and not writes)
-        return self._last[2] if is_own and self.was_just_now(inode, pid) else None
+        is_next = self._last[:2] == (inode, pid) and self._now() - self._answered < JUST_NOW_S
+        return self._last[2] if is_own and is_next else None
 
     def was_just_now(self, inode: int, pid: int) -> bool:
         """Whether that request was most likely part of the open(2) that arrives now.

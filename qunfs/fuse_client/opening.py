@@ -27,9 +27,11 @@ class Opener:
 
     async def open(self, inode: int, flags: int, who: Credentials, thread: int) -> Handle:
         writes = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
-        doubts = self._paths.doubts_to_open(thread, inode, self._last_lookup.of_open(inode, thread, writes=writes))
+        looked_up = self._last_lookup.of_open(inode, thread, writes=writes)
+        doubts = self._paths.doubts_to_open(thread, inode, looked_up)
         if not doubts:
-            return await self._layer.open(inode, flags, who, self._last_lookup.was_just_now(inode, thread))
+            has_attributes = looked_up is not None or self._last_lookup.was_just_now(inode, thread)
+            return await self._layer.open(inode, flags, who, has_attributes)
         with self._files.using(inode) as file:
             if not self._has_roots and any(place.object == inode for place in doubts):
                 _require(await self._paths.hold(doubts, who, bring=inode))

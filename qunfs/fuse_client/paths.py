@@ -13,6 +13,7 @@ import errno
 import functools
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, cast
@@ -27,9 +28,11 @@ from qunfs.fuse_client.purposes import call_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, nfsstat3
 from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import Files
 from qunfs.vfs.moving import BELIEF_S
+from qunfs.vfs.open_file import SUPERUSER
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -198,10 +201,15 @@ class Paths:
         return not any(place.is_wrong for place in doubts)
 
     async def _confirm(self, place: Place, who: Credentials, brings: bool) -> None:
-        """A name that the caller may not look up counts as wrong: the kernel finds out whether it is on the way."""
         files, obj = self._files, place.object
         asked, lease = self._now(), self._gathering.lease_on(obj)
-        result = await (self._service.lookup if brings else self._service.find)(who, place.directory, place.name)
+        ask = self._service.lookup if brings else self._service.find
+        result = await ask(who, place.directory, place.name)
+        if result.status is nfsstat3.NFS3ERR_ACCES:  # the caller has a capability, or has not come this way
+            with suppress(OperationRefused):
+                result = await ask(SUPERUSER, place.directory, place.name)
+        if result.status is nfsstat3.NFS3ERR_ACCES and not brings:
+            return
         self._learn(place.name, result, asked)
         if result.object != obj:
             place.is_wrong = not (place.is_leaving and is_directory(obj))
