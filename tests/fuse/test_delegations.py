@@ -99,6 +99,24 @@ def test_the_holder_sees_what_another_mount_has_completed(holder, other):
     eventually(lambda: holder.counter("leases recalled") > recalled)
 
 
+@pytest.mark.parametrize("moved", ["above", "file"])
+def test_the_holder_opens_by_the_present_names(holder, other, moved):
+    """Renaming a directory that is not delegated recalls nothing."""
+    here = holder.delegated()
+    fsync(here)
+    above = here / "above"
+    other.view(above).mkdir()
+    eventually(holder.gathers)
+    (above / "f").write_text("old")
+    fsync(above)
+    assert (above / "f").read_text() == "old"
+    backup = here / "f" if moved == "file" else above.with_name("backup")
+    other.view(above / "f" if moved == "file" else above).rename(other.view(backup))
+    other.view(above).mkdir(exist_ok=True)
+    (above / "f").write_text("new")
+    assert (backup if moved == "file" else backup / "f").read_text() == "old"
+
+
 def test_reading_takes_nothing_from_the_holder(gatherer, other):
     here = gatherer.delegated()
     (here / "sent").symlink_to("target")
