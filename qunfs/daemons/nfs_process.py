@@ -97,8 +97,8 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
             async with (
-                store.syncing.running(),
                 gathering(core, mode, request.contents, store.identity) as gathered,
+                store.syncing.running(),
                 block_access(request.cluster, request.client) as (blocks, way),
                 replicating(way, request.contents) as replication,
             ):

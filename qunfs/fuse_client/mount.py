@@ -115,8 +115,8 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (
-                store.syncing.running(),
                 gathering(client, mode, contents, store.identity) as gathered,
+                store.syncing.running(),
                 replicating(blocks, contents) as replication,
             ):
                 await gathered.recover(service, store)

@@ -3,6 +3,7 @@
 import contextlib
 import logging
 import os
+import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from functools import partial
@@ -23,6 +24,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
+from qunfs.vfs.overtaken import void_overtaken
 from qunfs.vfs.refused import leave_refused, take_refused
 
 T = TypeVar("T")
@@ -144,6 +146,8 @@ async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag:
     journal = JournalFile(folder)
     take_refused(folder)
     backlog = journal.backlog()
+    if not backlog.entries:
+        journal.rewrite([])  # one from before a power cut would count again once the folder is noted as in use
     if backlog.entries:
         if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
             raise LocalError(
@@ -151,6 +155,8 @@ async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag:
                 f"or remove {folder / NAME} to do without them"
             )
         log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
+        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError):
+            await void_overtaken(backlog, MetadataService(client, client.cluster.n, secrets.randbits))
     if client is None:
         yield Gathering()
         return

@@ -2,12 +2,12 @@
 
 ::
 
-    qunfs mount journal 1 CACHE     a line: the format, and the id of the disk's cache or the word "sealed"
+    qunfs mount journal 1 BOOT      a line: the format, and the machine's boot id or the word "sealed"
     length, CRC-32, record ...      see qunfs/delegation/backlog.py
 
 A running mount never syncs it.  After a power cut it could hold updates that were done long ago, and sending them again
 would undo later ones.  So it counts only until the machine restarts or the disk is mounted anew, unless an ending mount
-has synced and sealed it.  Earlier releases have the machine's boot id in the first line.
+has synced and sealed it.
 """
 
 import contextlib
@@ -25,7 +25,7 @@ import msgpack
 from qunfs.base.paths import sync_directory
 from qunfs.delegation.backlog import Backlog
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.vfs.power_cuts import boot_id, cache_id
+from qunfs.vfs.power_cuts import PowerCuts, boot_id
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ class JournalFile:
     """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is gathered."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._cache = folder / NAME, cache_id(folder).encode()
+        self._path = folder / NAME
         self._fd: int | None = None
         self._is_sealed = False
 
@@ -58,7 +58,7 @@ class JournalFile:
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
         self._is_sealed = line == FORMAT + _SEALED
-        if not self._is_sealed and line not in (FORMAT + self._cache, FORMAT + boot_id().encode()):
+        if not self._is_sealed and (line != FORMAT + boot_id().encode() or PowerCuts(self._path.parent).is_new):
             if not _UNSYNCED.fullmatch(line):
                 raise self._damaged()
             log.warning(
@@ -105,7 +105,7 @@ class JournalFile:
         try:
             fd = None
             if records:
-                fd = self._replace(FORMAT + (_SEALED if seal else self._cache) + b"\n", records, seal)
+                fd = self._replace(FORMAT + (_SEALED if seal else boot_id().encode()) + b"\n", records, seal)
             elif self._path.exists():
                 self._path.unlink()
             if self._fd is not None:

@@ -29,7 +29,7 @@ def boot_id() -> str:
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
-def cache_id(folder: Path) -> str:
+def _cache_id(folder: Path) -> str:
     """A UUID that stays the same for as long as the kernel remembers what was written to a folder and not synced.
 
     A disk can lose power without its machine.  Then it is mounted anew, for which ext4, XFS and F2FS make a new
@@ -48,7 +48,7 @@ class PowerCuts:
     """Those of a folder whose lock the caller holds."""
 
     def __init__(self, folder: Path) -> None:
-        self._path, self._cache = folder / NAME, cache_id(folder)
+        self._path, self._cache = folder / NAME, _cache_id(folder)
         self.spans: list[tuple[int, int]] = []
         """For each cut, from the last time when all was synced until the folder was opened again, in nanoseconds."""
         self.was_left_synced = False

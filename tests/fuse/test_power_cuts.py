@@ -120,6 +120,8 @@ def test_neither_the_journal_nor_a_mark_undoes_attributes(site, tmp_path):
         with disk.cut():
             mount.kill()
         mount.start()
+        assert not mount.unsent()
+        assert "sending" not in mount.log.read_text()
         assert file.read_bytes() == b"xld"
         assert (file.stat().st_mode & 0o777, file.stat().st_mtime_ns) == (0o600, 2)
 

@@ -5,6 +5,7 @@ import errno
 import os
 import shutil
 import subprocess
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -160,6 +161,25 @@ def test_others_go_ahead_and_both_files_are_kept(holder, other, fate):
     assert [(here / name).read_text() for name in (conflict, "later", "saved")] == ["ours", "later", "old moved"]
     assert (there / "f").read_text() == "theirs"
     assert conflict in holder.log.read_text()
+
+
+def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, other):
+    here = filled(holder, "contested", "alone")
+    for name in ("contested", "alone"):
+        (here / name).chmod(0o666)
+        os.setxattr(here / name, "user.a", b"old")
+    holder.kill()
+    assert holder.unsent() == 4
+    time.sleep(0.05)  # times have the kernel's ticks
+    other.view(here / "contested").chmod(0o600)
+    os.setxattr(other.view(here / "contested"), "user.a", b"new")
+    holder.start()
+    with refused(errno.EIO):
+        fsync(here)
+    found = [
+        (path.stat().st_mode & 0o777, os.getxattr(path, "user.a")) for path in (here / "contested", here / "alone")
+    ]
+    assert found == [(0o600, b"new"), (0o666, b"old")]
 
 
 def test_umount_says_that_an_update_was_refused(holder, other):
