@@ -259,7 +259,7 @@ class LocalContents:
                     self._syncing.failed.discard(file.object)
                 raise
             if (file.local.fd, file.known.ctime) == (fd, ctime):  # not truncated meanwhile
-                stamp(fd, file.object, Stamp(size, ctime))
+                stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
 
     async def sync_before_growing(self, file: OpenFile) -> None:
         """A size is about to be told that was raised by a truncation, or left by a killed process."""
