@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks import pieces, tree
+from qunfs.blocks import holes, pieces, tree
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
 from qunfs.blocks.vault import Batch, Vault, without_zeros
@@ -114,6 +114,10 @@ class Draft:
         if _shows_through(base, patch, index, start, end):
             old = await tree.read(self._vault, base.root, index, start, end)
         return patch.over(old, start, end, start)
+
+    async def first_data(self, indices: range) -> range:
+        """The first run of blocks that are no holes.  Raises OSError."""
+        return await holes.first_data(self._vault, self.base.root, self._patches, indices)
 
     async def prefetch(self, indices: range | list[int]) -> None:
         """Bring blocks into the cache.  Raises OSError."""

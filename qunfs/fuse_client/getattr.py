@@ -51,7 +51,7 @@ class AttributeReader:
 
         ``asked``: when the attributes were asked for; ``bound``: when the name was, if not at the same time.
         """
-        seen = self._files.seen_here(attributes)
+        seen = self._files.with_true_use(self._files.seen_here(attributes))
         self._files.kernel.answered(seen.fileid, seen.size)
         entry_timeout = (asked if bound is None else bound) + self._entry_timeout - self._cache.now()
         return entry_attributes(seen, self._cache.left(asked), entry_timeout if entry_timeout > 0.0 else 0.0)

@@ -53,7 +53,7 @@ class KernelCaches(Kernel):
         """The version of which the kernel has pages, where it is certain that it has no others."""
 
     def waiting(self, handle: Handle, /) -> interruptible:
-        return interruptible(handle.thread)
+        return interruptible(handle.caller or handle.thread)
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 

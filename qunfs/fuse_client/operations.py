@@ -7,6 +7,7 @@ The handlers pass the work on:
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
+* ``lock_requests``, ``range_requests``: what pyfuse3 has no handler for
 * ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
@@ -41,6 +42,7 @@ from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
 from qunfs.fuse_client.paths import Paths, retried
+from qunfs.fuse_client.range_requests import RangeRequests
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
@@ -56,6 +58,7 @@ from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import ABSENT, NameCache
 from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.ranges import Ranges
 from qunfs.vfs.replication import Replication
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
@@ -113,6 +116,7 @@ class QunfsOperations(pyfuse3.Operations):
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
+        self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
         self._opener = Opener(self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None)
@@ -335,11 +339,13 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
         handle = self._handles[fh]
+        handle.caller = current.thread
         return (self._layer if handle.file.replicated is None else self._pages).read(handle, off, size)
 
     @handler
     def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
         handle = self._handles[fh]
+        handle.caller = current.thread
         if handle.file.replicated is None:
             return self._layer.write(handle, off, buf, appends=self._kernel.is_append(handle.file, off, current.flags))
         return self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
@@ -347,6 +353,7 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     def flush(self, fh: int) -> Coroutine[Any, Any, None]:
         handle = self._handles[fh]
+        handle.caller = current.thread
         self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
         self._pages.returned(handle.file, current.thread)
         return self._layer.flush(handle)
@@ -427,7 +434,11 @@ class QunfsOperations(pyfuse3.Operations):
     async def _other_request(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
         if current.kind in (Kind.GETLK, Kind.SETLK, Kind.FLOCK):
             return await self._lock(ctx, inode)
-        raise pyfuse3.FUSEError(errno.ENOSYS)
+        return await self._range()
+
+    @handler
+    def _range(self) -> Coroutine[Any, Any, bytes]:
+        return self._range_requests.answer()
 
     @handler
     async def _lock(self, ctx: pyfuse3.RequestContext, inode: int) -> bytes:

@@ -11,6 +11,7 @@ from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.errors import FORBIDDEN
 from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.hooks import current
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import entryplus3
 from qunfs.vfs.errors import StatusError
@@ -28,7 +29,7 @@ class DirectoryReader:
 
     async def readdir(self, listing: OpenDirectory, start_id: int, token: pyfuse3.ReaddirToken) -> None:
         """Reply with as many entries after the cookie ``start_id`` as fit."""
-        with interruptible(listing.thread):
+        with interruptible(current.thread, True):
             entries, asked = await self._page(listing, start_id)
         for entry in entries:
             if entry.name_attributes is None:

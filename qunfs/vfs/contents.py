@@ -134,6 +134,13 @@ class ContentStore:
         """Whether there are contents of an object here."""
         return os.path.lexists(self._path(obj))
 
+    def used(self, obj: int) -> int | None:
+        """The bytes that an object's contents take on the disk; None if it does not tell."""
+        try:
+            return os.lstat(self._path(obj)).st_blocks * 512
+        except OSError:
+            return None
+
     def create(self, obj: int) -> int:
         """A descriptor of an object's contents, made empty when there are none yet."""
         path = self._path(obj)
@@ -209,7 +216,7 @@ class ContentStore:
             status = os.fstat(fd)
             if not _is_plain(status):
                 return False
-            if status.st_size:
+            if status.st_size or status.st_blocks:  # an empty file may have reserved space
                 os.ftruncate(fd, 0)
             os.rename(path, f"{self._spare}/{self._spares}")
         except OSError:  # gone, or no more descriptors, or no room for a name; removal may still succeed

@@ -27,6 +27,9 @@ T = TypeVar("T")  # a name of the release
 
 log = logging.getLogger(__name__)
 
+SMALL_BYTES: Final = 64 * 1024
+"""Up to this size a file counts as taking what its size needs, which saves most requests a look at the disk."""
+
 TIMES_MAX: Final = 16_384
 """Objects whose local access times are remembered after they are closed."""
 
@@ -202,6 +205,16 @@ class Files:
         if atime is not None and atime > attributes.atime:
             attributes = attributes._replace(atime=atime)
         return attributes
+
+    def with_true_use(self, attributes: fattr3) -> fattr3:
+        """With the space that local contents take, but never none.
+
+        tar takes a file without blocks for one hole, although a mapping may hold data that is still to come.
+        """
+        if attributes.size <= SMALL_BYTES or attributes.store not in (b"", self._contents.identity):
+            return attributes
+        used = self._contents.used(attributes.fileid)
+        return attributes if used is None else attributes._replace(used=max(used, 1))
 
     def atime(self, obj: int) -> int | None:
         """The access time that was kept locally, if any."""

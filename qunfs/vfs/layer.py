@@ -282,6 +282,18 @@ class FileLayer:
                         note_append(file, halved)
                 return written
 
+    async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
+        """Have a call change local contents by their descriptor.  It counts as a write, and must keep the size."""
+
+        def before() -> None:
+            if is_replicated(handle.file):  # since the caller has looked
+                raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+            self._contents.write(handle, 0, b"")
+            assert handle.file.local.fd is not None
+            change(handle.file.local.fd)
+
+        await self.write(handle, 0, b"", before, appends=False)
+
     async def require_space(self, file: OpenFile, size: int) -> None:
         """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
         if self._space is not None and is_replicated(file):

@@ -184,7 +184,9 @@ class Handle:
     keeps_atime: bool = False
     """Opened with O_NOATIME."""
     thread: int = 0
-    """Who opened it, and most likely flushes it: the kernel's requests say it, but pyfuse3 does not."""
+    """Who opened it, and most likely waits for the pages of a mapping: their requests name nobody."""
+    caller: int = field(default=0, kw_only=True)
+    """The thread of its last request."""
     appends: bool = False
     """Opened with O_APPEND."""
     can_map: bool = False

@@ -91,7 +91,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     listed = {
         (where, *test): difference
         for where, differences in (
-            (MOUNT, DIFFERENCES),
+            (MOUNT, [each for each in DIFFERENCES if not each.only_replicated]),
             (REPLICATED, DIFFERENCES),
             (NFS, NFS_DIFFERENCES + NFS_UNCERTAIN),
         )

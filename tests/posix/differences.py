@@ -12,6 +12,7 @@ class Difference(NamedTuple):
     reason: str
     tests: tuple[tuple[str, str], ...]
     """(file, test), both without the leading "test_"; "test[case]" names one case of a test."""
+    only_replicated: bool = False
 
 
 DIFFERENCES: Final = (
@@ -33,22 +34,16 @@ DIFFERENCES: Final = (
         (("execve", "set_id_program"),),
     ),
     Difference(
-        "`fallocate` fails with EOPNOTSUPP in every mode, so holes cannot be punched; `posix_fallocate` works, glibc "
-        "then writes.",
-        "pyfuse3 has no handler for FUSE's FALLOCATE request.",
-        (("fallocate", "fallocate"), ("fallocate", "keeping_the_size"), ("fallocate", "punching_holes")),
+        "With replicated contents `fallocate` reserves no space: EOPNOTSUPP. glibc's `posix_fallocate` then writes.",
+        "Block servers store blocks by their contents, so they can set nothing aside for bytes that are yet to come.",
+        (("fallocate", "fallocate"), ("fallocate", "keeping_the_size")),
+        only_replicated=True,
     ),
     Difference(
-        "`lseek` with `SEEK_HOLE` finds no hole but the one at the end of the file.",
-        "pyfuse3 has no handler for FUSE's LSEEK request, and the kernel then takes all of a file for data, as POSIX "
-        "permits.",
-        (("lseek", "hole_is_found"),),
-    ),
-    Difference(
-        "`st_blocks` of a file says what its size needs, also where it has holes.",
-        "Attributes come from the replicas, which know the size and not the blocks; they are on the owning client's "
-        "disk.",
+        "With replicated contents `st_blocks` says what the size needs, also where the file has holes.",
+        "The replicas know the size and not the blocks, and to count those `stat` would have to read the file's tree.",
         (("truncate", "large_holes"),),
+        only_replicated=True,
     ),
     Difference(
         "Reading and writing a fifo does not move its times.",

@@ -144,7 +144,7 @@ _OF_ANY_SERVER: Final = (
 
 _OF_OURS: Final = (
     Difference(
-        "`st_blocks` counts holes too, as on a FUSE mount.",
+        "`st_blocks` counts holes too.",
         "The replicas know a file's size and not its blocks.",
         (("truncate", "large_holes"),),
     ),

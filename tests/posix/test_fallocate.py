@@ -57,3 +57,6 @@ def test_keeping_the_size(fd):
 def test_punching_holes(fd):
     fallocate(fd, KEEP_SIZE | PUNCH_HOLE, 1, 2)
     assert read("f") == b"d\0\0a"
+    with moves({"f": "mc"}):
+        fallocate(fd, KEEP_SIZE | PUNCH_HOLE, 3, 1 << 30)
+    assert read("f") == b"d\0\0\0"

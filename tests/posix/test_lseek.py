@@ -67,6 +67,8 @@ def test_data_and_holes(fd):
 def test_hole_is_found(fd):
     os.ftruncate(fd, 1 << 20)
     assert os.lseek(fd, 0, os.SEEK_HOLE) < 1 << 20
+    os.pwrite(fd, b"data", 2 << 20)
+    assert os.lseek(fd, 1 << 20, os.SEEK_DATA) == 2 << 20
 
 
 def test_bad_descriptors(fd):

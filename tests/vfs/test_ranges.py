@@ -1,0 +1,149 @@
+"""Holes, fallocate and copies, with both kinds of contents."""
+
+import errno
+import os
+import random
+
+import pytest
+
+from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.vfs import ranges
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.ranges import Mode, Ranges
+from tests.contents.conftest import ALICE
+
+PUNCH = Mode.PUNCH_HOLE | Mode.KEEP_SIZE
+DATA = random.Random(0).randbytes(3 * BLOCK_BYTES)
+
+
+def ranges_of(one):
+    return Ranges(one.io, one.files)
+
+
+async def new(one, name=b"f", data=b""):
+    handle = await one.open(await one.create(name))
+    await one.write(handle, 0, data)
+    await one.io.flush(handle)
+    return handle
+
+
+async def runs(one, handle):
+    """Where the data is."""
+    found, end = [], 0
+    while (start := await ranges_of(one).seek(handle, end, hole=False)) is not None:
+        end = await ranges_of(one).seek(handle, start, hole=True)
+        found.append((start, end))
+    return found
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_files_are_arrays_of_bytes_and_holes_have_only_zeros(start, seed):
+    one, dice = start(), random.Random(seed)
+    models = {await new(one, name): bytearray() for name in (b"a", b"b")}
+
+    def put(at, data):
+        if data:
+            model.extend(bytes(max(0, at - len(model))))
+            model[at : at + len(data)] = data
+
+    def number():
+        return dice.randrange(4) * BLOCK_BYTES + dice.choice([0, 1, dice.randrange(BLOCK_BYTES)])
+
+    for _ in range(40):
+        (handle, model), (other, others) = dice.sample(list(models.items()), 2)
+        at, length = number(), number() + 1
+        match dice.choice(["write", "punch", "zero", "copy", "flush", "truncate"]):
+            case "write":
+                put(at, data := dice.randbytes(dice.choice([10, BLOCK_BYTES])))
+                await one.write(handle, at, data)
+            case "punch":
+                put(at, bytes(len(model[at : at + length])))
+                await ranges_of(one).allocate(handle, PUNCH, at, length)
+            case "zero":
+                try:
+                    await ranges_of(one).allocate(handle, Mode.ZERO_RANGE, at, length)
+                    put(at, bytes(length))
+                except StatusError:
+                    assert handle.file.replicated is None, "only the folder's disk may lack it"
+            case "copy":
+                source = number()
+                put(at, data := others[source : source + length])
+                assert await ranges_of(one).copy(other, source, handle, at, length) == len(data)
+            case "flush":
+                await one.io.flush(handle)
+            case "truncate":
+                model[:] = model[:at].ljust(at, b"\0")
+                await one.io.truncate(handle.file, sattr3(size=at), ALICE)
+        assert await one.io.read(handle, 0, len(model) + 1) == model
+        assert sum(end - at - model.count(0, at, end) for at, end in await runs(one, handle)) == len(
+            model
+        ) - model.count(0)
+    for handle, model in models.items():
+        await one.io.release(handle)
+        assert await one.get(handle.file.object) == model
+
+
+async def test_holes_are_found_punched_and_kept_by_a_copy(start):
+    one, far = start(), 300 * BLOCK_BYTES
+    source, target = await new(one, b"a", DATA), await new(one, b"b")
+    await one.write(source, far, DATA[:BLOCK_BYTES])
+    assert await runs(one, source) == [(0, len(DATA)), (far, far + BLOCK_BYTES)]
+    await one.io.truncate(source.file, sattr3(size=1 << 40), ALICE)
+    await ranges_of(one).allocate(source, PUNCH, BLOCK_BYTES, BLOCK_BYTES)
+    left = [(0, BLOCK_BYTES), (2 * BLOCK_BYTES, 3 * BLOCK_BYTES), (far, far + BLOCK_BYTES)]
+    assert await runs(one, source) == left
+    assert await ranges_of(one).copy(source, 0, target, 0, 1 << 41) == target.file.size == 1 << 40
+    assert (await runs(one, target))[:3] == left
+    await ranges_of(one).allocate(source, PUNCH, 0, 1 << 40)
+    assert await runs(one, source) == []
+
+
+async def test_a_long_copy_returns_early_and_says_how_far_it_came(start, monkeypatch):
+    monkeypatch.setattr(ranges, "COPIED_MAX", 1000)
+    one = start()
+    source, target = await new(one, b"a", DATA), await new(one, b"b")
+    assert await ranges_of(one).copy(source, 5, target, 0, len(DATA)) == 1000
+    assert await one.io.read(target, 0, 2000) == DATA[5:1005]
+
+
+async def test_local_contents_reserve_space(mount):
+    one = mount(replicated=False)
+    handle = await new(one)
+    await ranges_of(one).allocate(handle, Mode.KEEP_SIZE, 0, len(DATA))
+    assert handle.file.size == 0
+    assert os.fstat(handle.file.local.fd).st_blocks * 512 >= len(DATA)
+    with pytest.raises(OSError, match=os.strerror(errno.EFBIG)):
+        await ranges_of(one).allocate(handle, 0, 1 << 62, 1 << 62)
+    assert handle.file.size == 0
+
+
+async def test_replicated_contents_refuse_to_reserve(mount):
+    one = mount()
+    with pytest.raises(StatusError) as raised:
+        await ranges_of(one).allocate(await new(one), 0, 0, 1)
+    assert raised.value.status is nfsstat3.NFS3ERR_NOTSUPP
+
+
+async def test_a_copy_shares_its_blocks_and_stores_them_again_for_the_collector(mount, blocks):
+    one = mount()
+    source, target = await new(one, b"a", DATA), await new(one, b"b")
+    kept, sent = set(blocks.kept), blocks.sent
+    await ranges_of(one).copy(source, 0, target, 0, len(DATA))
+    await one.io.flush(target)
+    assert (set(blocks.kept), blocks.sent - sent) == (kept, len(kept))
+
+
+@pytest.mark.parametrize("by", ["punch", "copy"])
+async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by):
+    one, other = mount(), mount()
+    handle, hole = await new(one), await new(one, b"hole")
+    for each in (handle, hole):
+        await one.io.truncate(each.file, sattr3(size=4), ALICE)
+    await other.put(handle.file.object, b"data")
+    if by == "punch":
+        await ranges_of(one).allocate(handle, PUNCH, 0, 4)
+    else:
+        await ranges_of(one).copy(hole, 0, handle, 0, 4)
+    await one.io.release(handle)
+    assert await other.get(handle.file.object) == bytes(4)
