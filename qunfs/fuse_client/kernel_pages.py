@@ -47,6 +47,8 @@ class KernelPages:
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
         self._kernel, self._files, self._layer = kernel, files, layer
         kernel.files = files
+        self._reads: dict[trio.Event, OpenFile] = {}
+        """Those under way; each event is set at the end."""
 
     async def raise_size(self, file: OpenFile) -> None:
         """Have the kernel know that an open file is at least as long as it is known to be here."""
@@ -80,8 +82,11 @@ class KernelPages:
             await self._tell(file, _drop, file.object)
 
     async def _tell(self, file: OpenFile, call: Callable[..., None], *arguments: object) -> None:
-        self._kernel.invalidate(file.object)
+        """Reads end first: a thread that waits for a page cannot be killed, and would leave a killed mount hanging."""
         with may_give_up():
+            for done in [done for done, other in self._reads.items() if other is file]:
+                await done.wait()
+            self._kernel.invalidate(file.object)
             await trio.to_thread.run_sync(call, *arguments, abandon_on_cancel=True)
         self._kernel.invalidate(file.object)
 
@@ -92,7 +97,12 @@ class KernelPages:
         """
         had = self._kernel.size_of(handle.file.object)
         news, had.is_read = had.news, True
-        data = await self._layer.read(handle, offset, size)
+        self._reads[done := trio.Event()] = handle.file
+        try:
+            data = await self._layer.read(handle, offset, size)
+        finally:
+            del self._reads[done]
+            done.set()
         end = offset + len(data)
         if len(data) < size and end < had.most:
             had.lower(end)

@@ -370,7 +370,7 @@ class FileLayer:
         file.synced = changes
 
     async def sync_all(self) -> None:
-        """fsync(2) of a directory: the same for every file in use.  One that fails does not keep the others back."""
+        """fsync(2) of a directory: the same for every file of the mount.  One that fails does not keep others back."""
         failure: Exception | None = None
         for file in self._files.all():
             try:
@@ -383,6 +383,10 @@ class FileLayer:
                 raise
             except _FAILURES as error:
                 failure = failure or error
+        try:
+            await self._store.syncing.sync_all()  # closed ones
+        except OSError as error:
+            failure = failure or error
         await self._gathering.sync()
         if self._has_untold_loss:
             failure, self._has_untold_loss = failure or StatusError(nfsstat3.NFS3ERR_IO), False

@@ -39,6 +39,8 @@ class Syncing:
         """With the round of its last change.  Each sync begins a new round, and so knows what it has covered."""
         self.failed: Final[set[int]] = set()
         """Objects of which the disk has lost writes.  The kernel says so once, and then takes them for written."""
+        self._told: set[int] = set()
+        """Those of them of which :meth:`sync_all` has told."""
         self.ends: Final[dict[Part, int]] = {}
         """Of contents that have been appended to since their last sync, the size that they had then."""
         self._soon: set[int] = set()
@@ -75,6 +77,14 @@ class Syncing:
         await self._covering([obj, *folders], work)
         if obj in self.failed:
             raise OSError(errno.EIO, "the disk has lost earlier writes; write the file anew")
+
+    async def sync_all(self) -> None:
+        """Make all durable.  Raises OSError, and does so once for each file of which the disk has lost writes."""
+        if parts := list(self._unsynced):
+            await self._covering(parts, partial(self._sync_many, parts))
+        is_news, self._told = not self.failed <= self._told, set(self.failed)
+        if is_news:
+            raise OSError(errno.EIO, "the disk has lost writes; the log names the files")
 
     def _folders_of(self, obj: int) -> list[Part]:
         folder = os.path.dirname(self._path_of(obj))

@@ -44,6 +44,26 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
     assert await sizes(one, handles) == [0, 4]
 
 
+async def test_it_syncs_closed_files_and_tells_once_that_one_has_failed(mount, monkeypatch):
+    one, real_fsync = mount(replicated=False), os.fsync
+    bad, good = handles = await two_written(one)
+    inode = os.fstat(bad.file.local.fd).st_ino
+    for handle in handles:
+        await one.io.release(handle)
+
+    def fsync(fd):
+        if os.fstat(fd).st_ino == inode:
+            raise OSError(errno.EIO, "bad disk")
+        real_fsync(fd)
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    assert one.store.syncing.is_unsynced(good.file.object)
+    with pytest.raises(OSError, match="Errno 5"):
+        await one.io.sync_all()
+    assert not one.store.syncing.is_unsynced(good.file.object)
+    await one.io.sync_all()
+
+
 async def test_it_tells_of_mapped_pages_that_were_lost_behind_the_close(mount, blocks):
     one = mount()
     first, _ = await two_written(one, mapped=True)
