@@ -90,7 +90,7 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
     obj = await one.create()
     await one.put(obj, b"bytes")
     await one.get(obj)
-    one.kernel.sizes.answered(obj, 5)
+    one.kernel.answered(obj, 5)
     one.kernel.grew(obj)
     parts = (
         one.files,

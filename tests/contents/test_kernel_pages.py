@@ -1,0 +1,68 @@
+"""What the kernel is told, and in which order, when a file that is open changes its size."""
+
+import errno
+import os
+
+import pyfuse3
+import pytest
+
+from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.kernel_pages import KernelPages
+from tests.contents.conftest import ALICE
+
+APPEND = os.O_WRONLY | os.O_APPEND
+
+
+@pytest.fixture
+def told(monkeypatch):
+    calls = []
+    monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda _: calls.append("drop"))
+    monkeypatch.setattr(pyfuse3, "notify_store", lambda _, offset, data: calls.append((offset, data)))
+    return calls
+
+
+async def reader_of(one):
+    obj = await one.create()
+    await one.put(obj, b"old")
+    return obj, await one.open(obj, os.O_RDONLY), KernelPages(one.kernel, one.files, one.io)
+
+
+async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, told):
+    one = mount()
+    obj, _, pages = await reader_of(one)
+    await mount().put(obj, b"new!", flags=APPEND)
+    attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
+    one.files.learn(attributes, 0.0)
+    for expected in (["drop", (6, b"!"), "drop"], []):
+        told.clear()
+        news = one.kernel.size_of(obj).news
+        one.kernel.answered(obj, attributes.size)
+        assert (one.kernel.size_of(obj).news > news) == bool(expected)
+        await pages.before_answer(entry_attributes(attributes, 1.0))
+        assert told == expected
+
+
+async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader(mount, told):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    log.is_direct = True
+    for offset, reads in enumerate([False, True, False], 3):
+        told.clear()
+        if reads:
+            await pages.read(reader, 0, 4096)
+        await pages.write(log, offset, b"x", APPEND, 1, mapped=False)
+        assert told == ["drop"] * reads
+    await pages.raise_size(log.file)
+    assert not told
+
+
+async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mount):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    await one.write(await one.open(obj, APPEND), 3, b"x")
+    await mount().put(obj, b"", flags=os.O_WRONLY | os.O_TRUNC)
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await pages.read(reader, 0, 4096)
+    assert raised.value.errno == errno.ESTALE
+    assert await pages.read(reader, 0, 4096) == b"x"
