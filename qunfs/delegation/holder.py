@@ -15,6 +15,7 @@ from qunfs.delegation.copies import split_report
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
 from qunfs.objects.contents import COMMIT, PUSH
+from qunfs.objects.locks import LOCK
 from qunfs.objects.receipts import ONCE
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
@@ -414,8 +415,8 @@ class Holder(Client):
 
 
 def _needs_receipts(call: Call) -> bool:
-    """Copies have none."""
-    return call.method.startswith(ONCE)
+    """Copies have none, and no claims either."""
+    return call.method.startswith(ONCE) or call.method.startswith(LOCK)
 
 
 def _names_blocks(call: Call) -> bool:

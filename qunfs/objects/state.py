@@ -11,6 +11,8 @@
 ``x`` name                an extended attribute
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
+NUL ``b``                 of a bell: the files about which its client was last asked
+NUL ``c`` name            a claim of a mount or an NFS server to locks
 NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
 NUL ``oq`` number         of a directory: time and key of a receipt
 NUL ``or`` user tag       of a directory: a receipt, which is time and answer of an NFS call
@@ -40,6 +42,9 @@ RECEIPTS_ROW: Final = b"\x00op"
 RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
+BELL_ROW: Final = b"\x00b"
+CLAIM_ROWS: Final = b"\x00c"
+AFTER_CLAIM_ROWS: Final = b"\x00d"
 
 DIRECTORY_BYTES: Final = 4096
 """The size that a directory shows."""

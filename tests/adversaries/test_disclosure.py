@@ -11,6 +11,7 @@ from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT, TOPOLOGY, type_of
+from qunfs.objects.locks import FENCED, UNDER, bell_of
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
@@ -46,6 +47,7 @@ READER = Rights(False, Squash.ROOT, (2000, 2000), (2000, 2000))
 WRITER = replace(READER, read_write=True)
 ANYBODY = Rights(True, Squash.NONE, (0, 2000), (0, 2000))
 TAG = bytes(16)
+CLAIM = SPY.to_bytes(4, "big") + bytes(20)
 
 
 def _call(method: str, argument: object, *objects: int) -> Call:
@@ -103,6 +105,11 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "dir.rename": ((ROOT, DIR, obj), (DIR, b"link", ROOT, b"moved", obj, 0, 0, None, False)),
         "topo.fetch": ((TOPOLOGY,), None),
         "lease.recall": (one, 1),
+        "lock.look": (one, None),
+        "lock.hear": (one, 0),
+        "lock.publish": (one, (CLAIM, True, True, 0, True, b"", (), (), ())),
+        "lock.ask": ((obj, bell_of(SPY)), CLAIM),
+        "lock.revoke": ((obj, bell_of(SPY)), (CLAIM, 0)),
         "once.find": (one, (TAG, 0)),
         **dict.fromkeys(("fsck.end", "fsck.may_end"), (one, None)),
         "fsck.rows": (one, (b"", 10_000)),
@@ -114,6 +121,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "fsck.attach": ((DIR, obj), (DIR, obj, 0, None)),
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
+    uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
     return uses | {ONCE + name: (uses[name][0], (TAG, uses[name][1])) for name in METHODS}
 
 

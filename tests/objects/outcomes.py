@@ -13,11 +13,12 @@ from typing import Any
 
 import msgpack
 
-from qunfs.objects import REGISTRY, receipts
+from qunfs.objects import REGISTRY, locks, receipts
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
+from qunfs.objects.locks import PUBLISH
 from qunfs.objects.state import unpack_attributes, unpack_header
-from qunfs.protocol.model.lease import new_lease, object_of
+from qunfs.protocol.model.lease import LEASE_TYPE, is_bell, new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
@@ -43,6 +44,7 @@ NUMBERS = (0.0, 1.0, 2.5, float("nan"), float("inf"), 2.0**63)
 SIMPLE = (None, True, False, "", "f", "1", b"", b"f", b"1", b"\xff" * 300)
 NESTED = ((), (1,), (None,), ((1, 2), 3), {}, {1: 2}, {"a": b"b"}, msgpack.ExtType(5, b"x"), msgpack.Timestamp(3, 4))
 ODD = (*VALUES, *NUMBERS, *SIMPLE, *NESTED)
+CLAIMS = [(9).to_bytes(4, "big") + bytes([number]) * 20 for number in range(3)]
 
 rng = random.Random()
 
@@ -71,6 +73,8 @@ class Tree:
         self.ids += [directory, sub, sticky, file, other, target]
         for obj in (directory, file):
             self.state.put(obj, b"x" + XATTRS[0], b"v")
+        self.locked = file
+        self.apply(self.run(PUBLISH, (CLAIMS[0], True, True, 0, True, b"", (), (), ()), {file}, owner)[1])
 
     def new(self, *, directory: bool) -> int:
         """An id that nothing has."""
@@ -88,7 +92,7 @@ class Tree:
         """The outcome of an operation, and what would change."""
         self.sequence += 1
         order = tuple(sorted(objects))
-        kinds = tuple("counter" if obj == COUNTER else type_of(obj) for obj in order)
+        kinds = tuple("counter" if obj == COUNTER else LEASE_TYPE if is_bell(obj) else type_of(obj) for obj in order)
         found = REGISTRY.find(method, 1)
         assert found is not None
         views = self.state.views(order)
@@ -97,7 +101,7 @@ class Tree:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
         else:
             now = START_NS + self.sequence
-            lease = _lease(self.serial + (method == "lease.open")) if method.startswith("lease.") else b""
+            lease = _lease(self.serial + (method == "lease.open")) if method.startswith(("lease.", PUBLISH)) else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
                 found, Operation(order, kinds, method, 1, packed, cred, *once), 9, self.sequence, views, DEFAULT_LIMITS
@@ -298,6 +302,20 @@ def _tagged(method: str, tree: Tree) -> tuple[bytes, Any]:
     return _tag(), ARGUMENTS[method](tree)
 
 
+def _spans() -> tuple[Any, ...]:
+    starts = rng.sample(range(8), rng.randrange(3))
+    return tuple((_mostly([1, 2, 3], [0, 4]), at, _mostly([at + 2], [at]), at % 2 == 0, 7, b"") for at in starts)
+
+
+def _published(_tree: Tree) -> tuple[Any, ...]:
+    is_new, is_greedy, is_exact = (rng.random() < 0.6 for _ in range(3))
+    return rng.choice(CLAIMS), is_new, is_greedy, rng.randrange(3), is_exact, b"label", _spans(), _spans(), _spans()
+
+
+def _fenced(method: str, tree: Tree) -> tuple[Any, ...]:
+    return rng.choice(CLAIMS), *ARGUMENTS[method](tree)
+
+
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.access": lambda _: rng.randrange(-1, 128),
     "attr.commit": _commit,
@@ -345,6 +363,12 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lease.take": _nothing,
     "load.begin": _begin,
     "load.put": _pieces,
+    "lock.ask": lambda _: rng.choice(CLAIMS),
+    "lock.hear": lambda _: rng.randrange(-1, 3),
+    "lock.look": _nothing,
+    "lock.publish": _published,
+    "lock.revoke": lambda _: (rng.choice(CLAIMS), rng.randrange(3)),
+    **{locks.UNDER + method: partial(_fenced, method) for method in locks.FENCED},
     "once.find": lambda _: (_tag(), _mostly([START_NS], VALUES)),
     **{f"once.{method}": partial(_tagged, method) for method in receipts.METHODS},
     "topo.fetch": _nothing,
@@ -359,6 +383,9 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {COUNTER if kind == "counter" else TOPOLOGY}
     if kind == "lease":
         return {_there(tree) if name == "take" else object_of(_lease(0))}
+    if kind == "lock":
+        file, bell = {tree.locked}, {locks.bell_of(9)}
+        return bell if name == "hear" else file | bell if name in ("ask", "revoke") else file
     if kind == "once":
         return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
     if kind == "load":
@@ -455,7 +482,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
             tree.state = State(REGISTRY, before)
         elif execution.effective:
             tree.apply(changes)
-            if method == "load.put" or method.startswith("lease."):  # nothing names these
+            if method == "load.put" or method.startswith(("lease.", "lock.")):  # nothing names these
                 continue
             tree.ids = [*tree.ids, *(obj for obj in objects if obj not in tree.ids and obj != TOPOLOGY)][:40]
 

@@ -214,6 +214,7 @@ class LocalQu:
                 call.home,
                 self.session,
                 self.sequence,
+                lease=call.lease,
             )
         return parse_operation_untrusted(operation.wire)
 

@@ -33,6 +33,8 @@ _LEASE: Final = struct.Struct(">BI3sQ")
 """The id's first byte, the client and a tag that tells its mounts apart; then the serial number."""
 _FIRST_BYTE: Final = 0x80
 """No object of the namespace has such an id."""
+BELL_TAG: Final = b"\xff\xff\xff"
+"""The lease object with this tag is also its client's bell (:mod:`qunfs.objects.locks`)."""
 _HOLDER_END: Final = 5
 _ID_END: Final = 8
 _ANY: Final = b"\xff" * (LEASE_BYTES - _HOLDER_END)
@@ -59,6 +61,11 @@ def object_of(lease: bytes) -> int:
 def is_lease_object(obj: int) -> bool:
     """Whether an id is among those of lease objects."""
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
+
+
+def is_bell(obj: int) -> bool:
+    """Whether an id is that of a client's bell."""
+    return is_lease_object(obj) and obj.to_bytes(_ID_END, "big").endswith(BELL_TAG)
 
 
 def serial_of(lease: bytes) -> int:

@@ -11,6 +11,7 @@ from typing import Final
 import msgpack
 
 from qunfs.protocol.model.errors import StorageError, VersionMissing
+from qunfs.protocol.model.lease import LEASE_TYPE, is_bell
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import (
     CHAIN,
@@ -55,6 +56,7 @@ _WRONG_TYPE: Final = Execution(Code.WRONG_TYPE, b"", effective=False)
 _BAD_ARGUMENT: Final = Execution(Code.BAD_ARGUMENT, b"", effective=False)
 _GONE: Final = Execution(Code.GONE, b"", effective=False)
 _NOTHING_EARLIER: Final[Earlier] = {}
+_LEASE_TYPE: Final = LEASE_TYPE.encode()
 _DIGEST_BYTES: Final = 16
 _GROUP_ANSWER_MAX: Final = 64 * 1024
 """Once the answers, which replicas store, are this long, reports are empty: the holder drops those copies."""
@@ -217,6 +219,8 @@ def _untyped(operation: Operation, views: dict[int, Overlay]) -> list[tuple[Over
         view, kind = views[obj], operation.types[place].encode()
         known = view.get(TYPE_KEY)
         if known is None:
+            if kind != _LEASE_TYPE and is_bell(obj):  # or anybody could keep a client from locking
+                return None
             untyped.append((view, kind))
         elif known != kind:
             return None

@@ -13,8 +13,9 @@ from qunfs.protocol.store.interface import StoreView
 _NEW_PER_SECOND: Final = 10.0
 """New objects that are still accepted from one client.  An object that is being removed may be new to this replica, and
 a client must be able to void what it had begun."""
-_ON_UNUSED_IDS: Final = (VOID, RECALL, "fsck.refresh")
-"""A mark may name a made-up lease, and a collection, which makes room, settles ids that few replicas know."""
+_ON_UNUSED_IDS: Final = (VOID, RECALL, "fsck.refresh", "lock.ask", "lock.revoke")
+"""A mark may name a made-up lease, a collection, which makes room, settles ids that few replicas know, and a bell may
+never have been rung."""
 
 
 class DiskRationing:

@@ -1,0 +1,299 @@
+"""Claims on files, and the bells of their holders (docs/internals/locks.md).
+
+A *span* is (kinds, start, end, exclusive, pid, host).  A claim's row is (asked, answered, is exact, label, held,
+wanted, queued), the last three of spans.  Its name begins with the number of its client.  An answer is (status, the
+file's owner and group, [(name, row)]).  No two claims ever hold spans that exclude each other.
+"""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgpack
+
+from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, fields, one_of, shape_of
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.contents import COMMIT
+from qunfs.objects.ids import is_valid
+from qunfs.objects.permissions import READ, WRITE, allows, is_owner
+from qunfs.objects.registry import REGISTRY
+from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
+from qunfs.protocol.model.lease import BELL_TAG, holder_of, new_lease, object_of
+from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
+
+LOCK: Final = "lock."
+LOOK: Final = "lock.look"
+PUBLISH: Final = "lock.publish"
+ASK: Final = "lock.ask"
+REVOKE: Final = "lock.revoke"
+HEAR: Final = "lock.hear"
+UNDER: Final = "lock.under."
+"""Before the name of a method: the same with the name of a claim before its arguments, if that claim stands."""
+SETATTR: Final = "attr.setattr"
+FENCED: Final = (COMMIT, SETATTR)
+NO_CLAIM: Final = b"\xc1fenced"
+"""The answer of such a method otherwise.  It is invalid msgpack, so no other says it."""
+
+END: Final = 1 << 63
+ALL_KINDS: Final = 3
+CLAIMS_MAX: Final = 64
+CLIENT_CLAIMS_MAX: Final = 16
+"""On one file."""
+HELD_MAX: Final = 128
+WANTED_MAX: Final = 8
+"""Spans of one claim; as many may be queued as wanted."""
+CLIENT_BYTES: Final = 4
+NAME_BYTES: Final = 24
+LABEL_BYTES_MAX: Final = 128
+HOST_BYTES_MAX: Final = 40
+RINGS_MAX: Final = 64
+"""Files that a bell remembers."""
+
+_EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
+_SPAN: Final = fields(int, int, int, bool, int, bytes)
+_PUBLISHING: Final = fields(bytes, bool, bool, int, bool, bytes, tuple, tuple, tuple)
+_NAME: Final = one_of(bytes)
+_NAME_AND_NUMBER: Final = fields(bytes, int)
+_NUMBER: Final = one_of(int)
+_NEVER_RUNG: Final = pack((0, 0, 0, ()))
+
+
+def badge_of(client: int) -> bytes:
+    """A lease that is never opened.  Replicas take it from this client alone, so it tells a method who calls."""
+    return new_lease(client, BELL_TAG, 0)
+
+
+def bell_of(client: int) -> int:
+    """The id of a client's bell, which is that of a lease object."""
+    return object_of(badge_of(client))
+
+
+def client_of(name: bytes) -> int:
+    """Whose claim it is."""
+    return int.from_bytes(name[:CLIENT_BYTES], "big")
+
+
+def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
+    """Whether two holders cannot have these spans at once."""
+    return bool(one[1] < other[2] and other[1] < one[2] and (one[3] or other[3]) and one[0] & other[0])
+
+
+class _Claim:
+    __slots__ = ("answered", "asked", "held", "is_exact", "label", "queued", "wanted")
+
+    def __init__(self, row: bytes | None) -> None:
+        values: Any = (0, 0, True, b"", (), (), ()) if row is None else msgpack.unpackb(row, use_list=False)
+        self.asked: int = values[0]
+        self.answered: int = values[1]
+        self.is_exact: bool = values[2]
+        self.label: bytes = values[3]
+        self.held: list[Any] = list(values[4])
+        self.wanted: list[Any] = list(values[5])
+        self.queued: list[Any] = list(values[6])
+
+    def row(self) -> bytes:
+        return pack((self.asked, self.answered, self.is_exact, self.label, self.held, self.wanted, self.queued))
+
+
+class _File:
+    """An object of the namespace with its claims.  A removed one has those that it had last."""
+
+    def __init__(self, obj: int, view: ObjectView) -> None:
+        self._view = view
+        self._row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
+        self.is_there = self._row is not None
+        self.claims: dict[bytes, _Claim] = {}
+        for name, row in self._rows():
+            self.claims[name] = _Claim(row)
+
+    def _rows(self) -> list[tuple[bytes, bytes]]:
+        return [(key[len(CLAIM_ROWS) :], row) for key, row in self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS)]
+
+    def may_open(self, context: Context) -> bool:
+        if self._row is None:
+            return False
+        attributes, who = unpack_attributes(self._row), context.credentials
+        return is_owner(who, attributes) or allows(attributes, who, READ) or allows(attributes, who, WRITE)
+
+    def has_room(self, name: bytes) -> bool:
+        same = [other for other in self.claims if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
+        return len(self.claims) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
+
+    def is_free(self, span: tuple[Any, ...], name: bytes) -> bool:
+        """Whether the claim of this name may hold a span."""
+        for other, claim in self.claims.items():
+            if other != name:
+                for held in claim.held:
+                    if excludes(span, held):
+                        return False
+        return True
+
+    def serve(self, last: bytes) -> None:
+        """Give the claims what they want and can have: in the order of their names, which begins behind ``last``."""
+        names = sorted(self.claims)
+        for name in [one for one in names if one > last] + [one for one in names if one <= last]:
+            claim = self.claims[name]
+            for span in list(claim.wanted):
+                if len(claim.held) < HELD_MAX and self.is_free(span, name):
+                    claim.wanted.remove(span)
+                    claim.held.append(span)
+
+    def write(self) -> bytes:
+        """Store the claims that have anything; the answer."""
+        for name, claim in self.claims.items():
+            key, row = CLAIM_ROWS + name, claim.row()
+            stored = self._view.get(key)
+            if claim.held or claim.wanted:
+                if stored != row:
+                    self._view.put(key, row)
+            elif stored is not None:
+                self._view.delete(key)
+        return self.answer(nfsstat3.NFS3_OK)
+
+    def answer(self, status: nfsstat3) -> bytes:
+        if self._row is None:
+            return pack((int(nfsstat3.NFS3ERR_STALE), (0, 0), self._rows()))
+        attributes = unpack_attributes(self._row)
+        return pack((int(status), (attributes.uid, attributes.gid), self._rows()))
+
+    def refusal(self, status: nfsstat3) -> MethodFailed:
+        return MethodFailed(self.answer(status))
+
+
+@REGISTRY.query(LOOK)
+def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Only answer.  Anybody may, as anybody may see a file's attributes."""
+    _require(context, NO_ARGUMENT, 1)
+    return _file(views, context).answer(nfsstat3.NFS3_OK)
+
+
+@REGISTRY.update(PUBLISH)
+def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Make or replace a claim of the caller's.
+
+    Of (name, is new, is greedy, answered, is exact, label, held, wanted, queued).
+    RETRY if it is not new and has been revoked.  A greedy one that is the only one gets everything.
+    """
+    _require(context, _PUBLISHING, 1)
+    name, is_new, is_greedy, answered, is_exact, label, held, wanted, queued = context.argument
+    if len(name) != NAME_BYTES or not context.lease or client_of(name) != holder_of(context.lease):
+        raise ValueError("not a name of the caller's")
+    if len(label) > LABEL_BYTES_MAX:
+        raise ValueError("too long a label")
+    file = _file(views, context)
+    if name not in file.claims:
+        status = _admission(file, context, name) if is_new else nfsstat3.RETRY
+        if status is not nfsstat3.NFS3_OK:
+            return file.refusal(status)
+        file.claims[name] = _Claim(None)
+    claim = file.claims[name]
+    before, claim.held = claim.held, _spans(held, HELD_MAX)
+    claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
+    if not file.is_there or False in [span in before or file.is_free(span, name) for span in claim.held]:
+        return file.refusal(nfsstat3.NFS3ERR_INVAL)
+    claim.is_exact = is_exact and answered >= claim.answered
+    claim.answered = max(claim.answered, min(answered, claim.asked))
+    if is_greedy and len(file.claims) == 1:
+        claim.held, claim.wanted, claim.is_exact = [_EVERYTHING], [], False
+    file.serve(name)
+    return file.write()
+
+
+def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
+    if not file.may_open(context):
+        return nfsstat3.NFS3ERR_ACCES
+    return nfsstat3.NFS3_OK if file.has_room(name) else nfsstat3.NFS3ERR_NOSPC
+
+
+@REGISTRY.update(ASK)
+def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """On a file and the bell of a claim's client: count a question to the claim of this name, and ring."""
+    _require(context, _NAME, 2)
+    name, file = context.argument, _file(views, context)
+    if not file.may_open(context):
+        return file.refusal(nfsstat3.NFS3ERR_ACCES)
+    if name not in file.claims:
+        return file.refusal(nfsstat3.RETRY)
+    file.claims[name].asked += 1
+    _ring(views[bell_of(client_of(name))], context.objects[0], 0)
+    return file.write()
+
+
+@REGISTRY.update(REVOKE)
+def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """The same, of (name, number): remove the claim unless it has answered that question.  Number 0: in any case."""
+    _require(context, _NAME_AND_NUMBER, 2)
+    name, number = context.argument
+    file = _file(views, context)
+    if not file.may_open(context):
+        return file.refusal(nfsstat3.NFS3ERR_ACCES)
+    if name not in file.claims or (number and file.claims[name].answered >= number):
+        return file.refusal(nfsstat3.RETRY)
+    file.claims[name] = _Claim(None)
+    file.serve(name)
+    _ring(views[bell_of(client_of(name))], context.objects[0], 1)
+    return file.write()
+
+
+@REGISTRY.query(HEAR)
+def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
+    """Of a bell and a count of its rings: (the present count, that of revocations, the files since, if that is all)."""
+    _require(context, _NUMBER, 1)
+    count, forgotten, revoked, rings = msgpack.unpackb(views[context.objects[0]].get(BELL_ROW) or _NEVER_RUNG)
+    files = [obj for obj, number in rings if number > context.argument]
+    return pack((count, revoked, files, forgotten <= context.argument <= count))
+
+
+def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
+    count, forgotten, revoked, rings = msgpack.unpackb(bell.get(BELL_ROW) or _NEVER_RUNG)
+    rings = [ring for ring in rings if ring[0] != obj] + [[obj, count + 1]]
+    if len(rings) > RINGS_MAX:
+        forgotten = rings.pop(0)[1]
+    bell.put(BELL_ROW, pack((count + 1, forgotten, revoked + revocations, rings)))
+
+
+def _require(context: Context, takes: Shapes, objects: int) -> None:
+    if shape_of(context.argument) not in takes or len(context.objects) != objects:
+        raise TypeError("not a call of this method")
+
+
+def _file(views: Mapping[int, ObjectView], context: Context) -> _File:
+    """The first object: ids ascend, and those of bells are the highest."""
+    return _File(context.objects[0], views[context.objects[0]])
+
+
+def _spans(spans: tuple[Any, ...], most: int) -> list[Any]:
+    if len(spans) > most:
+        raise ValueError("too many spans")
+    for span in spans:
+        if shape_of(span) not in _SPAN:
+            raise TypeError("not a span")
+        if not (0 < span[0] <= ALL_KINDS and 0 <= span[1] < span[2] <= END and len(span[5]) <= HOST_BYTES_MAX):
+            raise ValueError("a span out of bounds")
+    return list(spans)
+
+
+def _under(body: MethodBody) -> MethodBody:
+    def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+        argument = context.argument
+        if type(argument) is not tuple or not argument or shape_of(argument[0]) not in _NAME:
+            raise TypeError("not a call of this method")
+        inner = Context(context.objects, argument[1:], context.credentials, context.client_time, context.lease)
+        answer, view = body(views, inner), views[context.objects[0]]
+        if view.get(CLAIM_ROWS + argument[0][: NAME_BYTES + 1]) is None and view.get(ATTRIBUTES_ROW) is not None:
+            return MethodFailed(NO_CLAIM)
+        return answer
+
+    return run
+
+
+def _register_fenced() -> None:
+    for name in FENCED:
+        method = REGISTRY.find(name, 1)
+        assert method is not None
+        REGISTRY.update(UNDER + name, grows=method.grows)(_under(method.body))
+        if name in REGISTRY.ages:  # which read an argument from its end
+            REGISTRY.ages[UNDER + name] = REGISTRY.ages[name]
+
+
+_register_fenced()
