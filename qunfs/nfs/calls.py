@@ -157,6 +157,16 @@ class Procedures:
         service._receipt, service._before_update = (tag, now_ns), before_update
         return service
 
+    @property
+    def core(self) -> QueryUpdate:
+        return self._core
+
+    def through(self, core: QueryUpdate) -> Self:
+        """The same service on something that stands before its core."""
+        service = copy.copy(self)
+        service._core = core
+        return service
+
     async def _unless_done(self, cred: Credentials, directory: int, refusal: Reply) -> Reply:
         """A refusal that came before the method could run, unless the procedure has taken effect already."""
         if self._receipt is None or not is_valid(directory):

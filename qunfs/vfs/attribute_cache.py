@@ -16,6 +16,9 @@ from qunfs.nfs.types import fattr3, wcc_data
 ATTRIBUTES_MAX: Final = 65_536
 """Objects whose attributes are cached; about 30 MiB."""
 
+_SLOW_S: Final = 30.0
+"""Hardly an answer takes longer."""
+
 RELATIME_NS: Final = 24 * 3600 * 1_000_000_000
 """An access time older than a day is renewed even if nothing was written since (mount(8), relatime)."""
 
@@ -54,6 +57,18 @@ class AttributeCache:
     def forget(self, obj: int) -> None:
         """Drop what is known of an object, because it changed in an unknown way or is no more."""
         self._known.pop(obj, None)
+
+    def forget_fresh(self) -> list[int]:
+        """Drop all that would still serve; their objects.  Only what was learned lately is looked at."""
+        oldest, fresh = self.now() - self._lifetime_s, []
+        for obj, (_, asked) in reversed(self._known.items()):
+            if asked < oldest - _SLOW_S:
+                break
+            if asked > oldest:
+                fresh.append(obj)
+        for obj in fresh:
+            del self._known[obj]
+        return fresh
 
     def fresh(self, obj: int) -> tuple[fattr3, float] | None:
         """Attributes that the kernel may still be given, and when they were asked for."""

@@ -81,6 +81,7 @@ class ContentStore:
             self._take_lock(folder)
             admit()
             self.identity: Final = self._read_identity(folder)
+            self.folder: Final = folder
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()

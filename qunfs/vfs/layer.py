@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
+from qunfs.locks.locker import Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
@@ -69,6 +70,7 @@ class FileLayer:
         """Replicated files to which pages of a mapping have come, while they are open."""
         self._has_untold_loss = False
         """Whether such pages could not be committed, until :meth:`sync_all` has told it."""
+        self.locker: Locker | None = None
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""
@@ -243,7 +245,22 @@ class FileLayer:
 
     def read(self, handle: Handle, offset: int, size: int) -> Coroutine[Any, Any, bytes]:
         """Contents from an offset; short only at the end of the file."""
+        if self.locker is not None and handle.file.object in self.locker.keepers:
+            return self._read_locked(handle, offset, size)
         return self._contents.read(handle, offset, size)
+
+    async def _read_locked(self, handle: Handle, offset: int, size: int) -> bytes:
+        """What was read under a lock that is lost may be half of the next holder's work."""
+        data = await self._contents.read(handle, offset, size)
+        await self._admit(handle)
+        return data
+
+    async def _admit(self, handle: Handle) -> None:
+        """Wait while the locks of a handle's user are in doubt.  Raises LockLost."""
+        uid, obj = handle.credentials.uid, handle.file.object
+        if self.locker is not None and not self.locker.admits(uid, obj):
+            with self._kernel.waiting(handle):
+                await self.locker.admit(uid, obj)
 
     async def write(
         self,
@@ -261,6 +278,8 @@ class FileLayer:
         ``before`` is called when nothing can come between it and the write any more.  ``appends``: if not as the handle
         was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
         """
+        if self.locker is not None and self.locker.keepers:
+            await self._admit(handle)
         file, appends = handle.file, handle.appends if appends is None else appends
         is_here = self._files.is_here(file.known)
         if self._writes_never_wait and before is None and is_here:

@@ -132,6 +132,10 @@ class NameCache:
         """The object that a name is believed to be bound to; None when it is unknown or there is none."""
         return self.hint(directory, name) or None
 
+    def name_of(self, obj: int) -> bytes | None:
+        """The name that was last seen bound to an object.  It may look at all."""
+        return next((name for (_, name), (bound, _) in reversed(self._bound.items()) if bound == obj), None)
+
     # --- knowledge ----------------------------------------------------------------------------------------------------
 
     def known(self, directory: int, name: bytes) -> Binding | None:

@@ -1,0 +1,65 @@
+"""Listening to a client's bell, and how long its claims can be relied on."""
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from qunfs.locks.claims import Claims
+from qunfs.locks.surroundings import Moment, Runtime
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+
+RELY_S: Final = 15.0
+"""From sending an operation that has shown no question without an answer."""
+LISTEN_S: Final = 0.2
+EAGER_S: Final = 0.02
+EAGER_FOR_S: Final = 1.0
+"""After a ring the bell is queried more often: more are likely to follow."""
+_NOTHING_HEARD: Final = -1
+
+
+class Bell:
+    """Of one locker.  ``rung`` is told the files, and whether those are all, before :attr:`heard` moves on."""
+
+    def __init__(self, claims: Claims, runtime: Runtime, rung: Callable[[Sequence[int], bool], None]) -> None:
+        self._claims, self._runtime, self._rung = claims, runtime, rung
+        self.heard = runtime.now()
+        """All rings from before this have been told."""
+        self._total = _NOTHING_HEARD
+        self._eager_until = 0.0
+        self._is_listening = False
+        self._who = Credentials(0, 0)
+
+    def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
+        """To be called before a claim is made.  ``is_needed`` is true as long as there may be one."""
+        if not self._is_listening:
+            self._is_listening, self._who, self.heard = True, who, self._runtime.now()
+            self._runtime.spawn(lambda: self._listen(is_needed))
+
+    def vouch(self, who: Credentials) -> None:
+        """The replicas let this client act for a user."""
+        self._who = who
+
+    async def _listen(self, is_needed: Callable[[], bool]) -> None:
+        while is_needed():
+            try:
+                await self.hear()
+            except QunfsError as error:
+                self._runtime.tell(f"cannot learn whether others ask for locks: {error}")
+                await self._runtime.signal().wait(EAGER_FOR_S)
+            is_eager = self._runtime.now().monotonic < self._eager_until
+            await self._runtime.signal().wait(EAGER_S if is_eager else LISTEN_S)
+        self._is_listening = False
+
+    async def hear(self) -> None:
+        """Query the bell once."""
+        sent = self._runtime.now()
+        rings = await self._claims.hear(self._total, self._who)
+        self._rung(rings.files, rings.is_all)
+        if rings.files and self._total != _NOTHING_HEARD:
+            self._eager_until = sent.monotonic + EAGER_FOR_S
+        self._total = rings.total
+        self._renew(sent)
+
+    def _renew(self, sent: Moment) -> None:
+        """From when the query was sent: its answer may be older than a ring."""
+        self.heard = max(self.heard, sent)

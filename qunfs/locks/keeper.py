@@ -1,0 +1,486 @@
+"""One locker's claim on one file, and the task that keeps it in step with the table (docs/internals/locks.md).
+
+Only this task speaks to the replicas about the file, one operation at a time.  A locker is *alone* while its claim is
+everything and nobody has asked: it grants whatever its table allows.  Otherwise it grants by itself only what its
+owners hold already.  So a claim that was made of the table at some moment covers the table until the next one is.
+"""
+
+import contextlib
+import math
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from qunfs.locks.bell import RELY_S, Bell
+from qunfs.locks.claims import Claim, Claims, View
+from qunfs.locks.errors import FileRemoved, LockLost, NoLocks
+from qunfs.locks.probes import Probes, is_confirmed
+from qunfs.locks.ranges import EVERYTHING, Kind, Lock, Span, covers, distinct, in_the_way
+from qunfs.locks.surroundings import Cached, Moment, Runtime
+from qunfs.locks.table import Request, Table
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+
+IDLE_S: Final = 60.0
+"""A claim that has served no lock for so long is given back."""
+COMPANY_S: Final = 2.0
+"""How long after meeting another locker one claims only what is needed."""
+BUSY_S: Final = 2.0
+"""How often a holder answers that is busy committing or refreshing."""
+POLL_FIRST_S: Final = 0.002
+POLL_MAX_S: Final = 0.1
+RETRY_S: Final = 1.0
+_POLL_GROWTH: Final = 1.3
+
+_FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
+_TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
+_REMEDY: Final = "-o locallocks keeps locks within a mount"
+
+
+@dataclass(slots=True)
+class Shared:
+    """What the keepers of one locker have in common."""
+
+    claims: Claims
+    runtime: Runtime
+    cached: Cached
+    bell: Bell
+    label: str
+    new_name: Callable[[], bytes]
+    is_predecessor: Callable[[Claim], bool]
+    has_room: Callable[[], bool]
+    """For another claim that outlasts its locks."""
+    on_loss: Callable[["Keeper", list[Lock]], None]
+    is_closing: bool = False
+    keeps_held: bool = False
+    """Whether a locker that closes leaves what its owners hold to the next run."""
+    in_grace: bool = False
+    """Whether the claims of the locker's last run are kept for reclaiming."""
+    troubled: set["Keeper"] = field(default_factory=set)
+    """At least those that have a ring to look into, or a loss."""
+
+
+class _Sight(NamedTuple):
+    """Of an operation: when it was sent, the rings until then, and the questions that it has shown."""
+
+    sent: Moment
+    rings: int
+    asked: int
+
+
+class Keeper:
+    """Lives as long as the file has a claim, a lock or a request here."""
+
+    def __init__(self, obj: int, shared: Shared, who: Credentials) -> None:
+        self.obj: Final = obj
+        self.table: Final = Table()
+        self.claim: Claim | None = None
+        """As the replicas have last shown it."""
+        self.users: set[int] = set()
+        """Who may have written under it since it was last settled."""
+        self.losers: set[int] = set()
+        """Whose writes are being discarded."""
+        self._shared, self._runtime, self._who = shared, shared.runtime, who
+        self._others: Sequence[Claim] = ()
+        self._probes = Probes()
+        self._inherited: tuple[Span, ...] = ()
+        self._is_alone = self._is_greedy = self._is_removed = self._is_full = False
+        self._must_withdraw = False
+        self._discards = 0
+        """How many are due."""
+        self._sight: _Sight | None = None
+        self._confirmed = self._runtime.now()
+        self._rings = self._rings_answered = 0
+        self._used, self._company = self._confirmed.monotonic, -math.inf
+        self._poll_s = POLL_FIRST_S
+        self._wake = self._runtime.signal()
+
+    # --- for the locker: nothing here waits ---------------------------------------------------------------------------
+
+    def add(self, request: Request) -> None:
+        self._who, self._poll_s = request.credentials, POLL_FIRST_S
+        self.table.requests.append(request)
+        if any(lock.owner == request.lock.owner for lock in self.table.lost):
+            self.table.end(request, error=LockLost())
+        self.changed()
+
+    def changed(self) -> None:
+        """After any change of the table."""
+        now = self._runtime.now()
+        self._used = now.monotonic
+        if self.table.requests:
+            self._serve((EVERYTHING,) if self._is_alone else self.table.spans(), now)
+        if not self._is_alone or self._is_removed:
+            self.wake()
+
+    def wake(self) -> None:
+        self._wake.set()
+
+    def ring(self) -> None:
+        """Somebody may have asked since the bell was last heard."""
+        self._confirmed = self._since()
+        self._rings += 1
+        self._shared.troubled.add(self)
+        self.wake()
+
+    def is_reliable(self, now: Moment) -> bool:
+        """Whether no correct client can have revoked the claim."""
+        return self._is_removed or self._since().is_within(RELY_S, now)
+
+    def is_troubled(self) -> bool:
+        return self._is_rung() or bool(self.table.lost) or self.is_discarding()
+
+    def is_discarding(self) -> bool:
+        return self._discards > 0
+
+    def forbids(self, uid: int, obj: int) -> bool:
+        """Whether a loss keeps a user from changing an object."""
+        if uid in self.losers or (obj == self.obj and self.is_discarding()):
+            return True
+        return any(lock.uid == uid for lock in self.table.lost)
+
+    def fence(self) -> bytes | None:
+        """The name that changes of the file's contents must show."""
+        return self.claim.name if self.claim is not None and self.users and not self._is_removed else None
+
+    def lose(self) -> None:
+        """The claim is revoked, or cannot be kept."""
+        lost = self.table.lose_all()
+        self.losers |= {lock.uid for lock in lost}
+        self._discards += bool(self.users)
+        self._must_withdraw, self._is_alone, self._inherited = self.claim is not None, False, ()
+        self._shared.troubled.add(self)
+        self._shared.on_loss(self, lost)
+        self.wake()
+
+    def forgive(self, users: set[int]) -> None:
+        """Lost locks of these users are unlocked.  A write may have slipped in since the loss."""
+        self.losers |= users
+        self._discards += 1
+        self._shared.troubled.add(self)
+        self.wake()
+
+    def _is_rung(self) -> bool:
+        return self._rings_answered < self._rings
+
+    def _since(self) -> Moment:
+        """The bell speaks only for claims whose rings are all answered."""
+        return self._confirmed if self._is_rung() else max(self._confirmed, self._shared.bell.heard)
+
+    def _serve(self, claimed: Sequence[Span], now: Moment) -> None:
+        """Answer the requests that the table decides, given spans that are claimed and fresh."""
+        table, may_grant = self.table, self.is_reliable(now) and not self._discards
+        again = True
+        while again:  # a grant that makes a lock shared may let an earlier request in
+            again = False
+            for request in list(table.requests):
+                obstacle = table.obstacle(request.lock)
+                if obstacle is not None:
+                    request.is_blocked = True
+                    if not request.waits:
+                        table.end(request, obstacle)
+                elif may_grant and (self._is_alone or covers(claimed, request.lock.span)):
+                    self._grant(request)
+                    again = True
+                elif self._is_alone:
+                    self.wake()
+
+    def _grant(self, request: Request) -> None:
+        if request.reclaims and not covers(self._inherited, request.lock.span):
+            self.table.end(request, error=LockLost())
+            return
+        if not request.is_test:
+            self.users.add(request.lock.uid)
+        self.table.grant(request)
+
+    # --- the task -----------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        while not self._is_over():
+            self._wake = self._runtime.signal()
+            try:
+                may_pause = await self._step()
+            except QunfsError as error:
+                self._refuse(self._free_requests(), NoLocks(f"no lock can be had ({error}); {_REMEDY}"))
+                if self.claim is not None or self._is_rung():
+                    await self._runtime.signal().wait(RETRY_S)
+                continue
+            if may_pause and not self._is_over():
+                await self._wake.wait(self._pause())
+
+    def _is_over(self) -> bool:
+        if self.is_discarding():
+            return False
+        if self.claim is not None and not self._is_removed:
+            return self._shared.keeps_held and not self._is_outdated()
+        lingers = self._has_company() or (self._is_removed and not self._is_unused_for(COMPANY_S))
+        return self._shared.is_closing or (self.table.is_empty() and not lingers and not self._is_rung())
+
+    def _has_company(self) -> bool:
+        return self._runtime.now().monotonic < self._company + COMPANY_S
+
+    def _is_unused_for(self, seconds: float) -> bool:
+        return self.table.is_empty() and self._runtime.now().monotonic >= self._used + seconds
+
+    def _pause(self) -> float:
+        if self._free_requests():
+            self._poll_s = min(POLL_MAX_S, self._poll_s * _POLL_GROWTH)
+            return self._poll_s
+        return COMPANY_S if self.claim is None or self._is_removed else IDLE_S / 4
+
+    def _free_requests(self) -> list[Request]:
+        """Those that no owner here holds up."""
+        return [request for request in self.table.requests if self.table.obstacle(request.lock) is None]
+
+    def _refuse(self, requests: Sequence[Request], error: OSError) -> None:
+        for request in requests:
+            if not request.is_done:
+                self.table.end(request, error=error)
+
+    async def _step(self) -> bool:
+        """Whether there is nothing to do at once."""
+        if self.is_discarding():
+            await self._discard()
+            return False
+        requests = self._free_requests()
+        if not self._is_removed and self._must_look(requests):
+            await self._do(self._look())
+        if not self._is_removed and self._is_outdated():
+            await self._publish()
+        if self._is_removed:
+            self._serve_removed()
+            return True
+        has_acted = await self._meet_others([request for request in requests if not request.is_done])
+        return not has_acted and (self._is_full or not self._is_outdated())
+
+    def _must_look(self, requests: Sequence[Request]) -> bool:
+        may_inherit = self._shared.in_grace and self.claim is None
+        return self._is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
+
+    async def _discard(self) -> None:
+        due, losers = self._discards, set(self.losers)
+        await self._shared.cached.discard(self.obj, losers)
+        self._discards -= due
+        if not self._discards:
+            self.losers, self.users = set(), set()
+
+    # --- its own claim ------------------------------------------------------------------------------------------------
+
+    def _to_hold(self) -> tuple[Span, ...]:
+        if self.claim is None or self._must_withdraw:
+            return ()
+        spans = distinct([*(self._inherited if self._shared.in_grace else ()), *self.table.spans()])
+        return spans if len(spans) <= HELD_MAX else self.claim.held
+
+    def _to_want(self) -> tuple[Span, ...]:
+        """If there are too many, first those that can be had."""
+        if self._must_withdraw or self._shared.is_closing:
+            return ()
+        requests = [one for one in self._free_requests() if not one.is_test and not one.reclaims]
+        requests.sort(key=lambda one: (bool(self._blockers(one)), one.waits))
+        return distinct(one.lock.span for one in requests)[:WANTED_MAX]
+
+    def _is_outdated(self) -> bool:
+        claim = self.claim
+        if claim is None:
+            return bool(self._to_want())
+        if self._is_alone:
+            return self._shared.is_closing or self._is_unused_for(IDLE_S)
+        if claim.answered < claim.asked or not claim.is_exact:
+            return True
+        return set(claim.held) != set(self._to_hold()) or set(claim.wanted) != set(self._to_want())
+
+    async def _publish(self) -> None:
+        """Bring the claim up to date, which answers all questions that have been seen."""
+        self._is_alone = False
+        old, held, shared = self.claim, self._to_hold(), self._shared
+        if old is not None and self._must_settle(old, held) and not await self._settle(held):
+            return
+        wanted, queued = self._to_want(), distinct(one.lock.span for one in self.table.requests if one.waits)
+        queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
+        name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
+        claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued)
+        self._is_greedy = bool(wanted) and not self._has_company() and shared.has_room()
+        publishing = shared.claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
+        view = await self._do(publishing, claim)
+        self._is_full = view.status is nfsstat3.NFS3ERR_NOSPC
+        if view.status is nfsstat3.NFS3ERR_INVAL:
+            self.lose()
+
+    def _must_settle(self, old: Claim, held: Sequence[Span]) -> bool:
+        return bool(self.users) and not self._must_withdraw and not all(covers(held, span) for span in old.held)
+
+    async def _settle(self, held: Sequence[Span]) -> bool:
+        """Whether the claim may shrink.  What cannot be committed now must not be later, over the next holder's."""
+        error = await self._patiently(lambda: self._shared.cached.settle(self.obj, set(self.users)))
+        if error is not None:
+            self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
+            self.lose()
+        if self.claim is None or self._must_withdraw or self._is_removed:
+            return False
+        if not held:
+            self.users.clear()
+        return True
+
+    async def _take_up(self) -> None:
+        """Grant what the claim has gained, once the file is fresh."""
+        claim = self.claim
+        if claim is None or self._must_withdraw or self._is_removed:
+            return
+        gainers = [one for one in self._free_requests() if not one.is_test and covers(claim.held, one.lock.span)]
+        if not self._is_alone and (gainers or self._has_everything()):
+            error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
+            if error is not None:
+                self._refuse(gainers, NoLocks(f"the file cannot be read anew: {error}"))
+                return
+            if self.claim is None or self._must_withdraw:
+                return
+            self._is_alone = self._has_everything()
+        if gainers or self._is_alone:
+            self._serve(claim.held, self._runtime.now())
+
+    def _has_everything(self) -> bool:
+        return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
+
+    async def _patiently(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
+        """Have something done that may take long, and show that this locker lives meanwhile; what it has raised."""
+        done, errors = self._runtime.signal(), []
+
+        async def task() -> None:
+            try:
+                await work()
+            except Exception as error:  # whatever it is, this task must go on answering
+                errors.append(error)
+            done.set()
+
+        self._runtime.spawn(task)
+        while not await done.wait(BUSY_S):
+            with contextlib.suppress(QunfsError):
+                await self._show_life()
+        return errors[0] if errors else None
+
+    async def _show_life(self) -> None:
+        await self._see(self._look())
+        if self.claim is not None and self.claim.answered < self.claim.asked and not self._is_removed:
+            claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
+            await self._see(self._shared.claims.publish(self.obj, claim, self._who), claim)
+
+    # --- what the replicas show ---------------------------------------------------------------------------------------
+
+    async def _look(self) -> View:
+        return (await self._shared.claims.look_at([self.obj], self._who))[0]
+
+    async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+        view = await self._see(operation, published)
+        if view.status is nfsstat3.NFS3ERR_ACCES:
+            self._refuse(self._free_requests(), NoLocks("the user may no longer open the file"))
+        await self._take_up()
+        return view
+
+    async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
+        sent, rings, who = self._runtime.now(), self._rings, self._who
+        view = await operation
+        self._shared.bell.vouch(who)
+        self._is_removed = view.status is nfsstat3.NFS3ERR_STALE
+        known = published or self.claim
+        own = None if known is None else view.named(known.name)
+        is_withdrawn = published is not None and view.status is nfsstat3.NFS3_OK
+        if own is None and self.claim is not None and not is_withdrawn:
+            self.lose()
+        self.claim, self._must_withdraw = own, self._must_withdraw and own is not None
+        self._confirm(_Sight(sent, rings, 0 if own is None else own.asked))
+        if own is None and self._shared.in_grace:
+            self._inherit(view)
+        self._note_others([claim for claim in view.claims if claim is not self.claim])
+        return view
+
+    def _confirm(self, sight: _Sight) -> None:
+        """Once the questions that an operation has shown are answered, only later ones can lead to a revocation."""
+        for each in (self._sight, sight):
+            if each is not None and (self.claim is None or self.claim.answered >= each.asked or self._is_removed):
+                self._confirmed, self._rings_answered = each.sent, each.rings
+        self._sight = sight
+
+    def _inherit(self, view: View) -> None:
+        self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
+        self._inherited = () if self.claim is None else self.claim.held
+        if self.claim is not None:
+            self.ring()
+            self._confirmed, self._sight = Moment(-math.inf, 0), None
+
+    def _note_others(self, others: Sequence[Claim]) -> None:
+        now = self._runtime.now().monotonic
+        self._others = others
+        self._probes.saw(others, now)
+        if others or (self.claim is not None and self.claim.answered < self.claim.asked):
+            self._company, self._is_alone, self._is_greedy = now, False, False
+
+    def _serve_removed(self) -> None:
+        """Claims change no more.  The file is this locker's if it alone had one, or if none had and it removed it."""
+        self._rings_answered = self._rings
+        is_foreign = not all(map(self._shared.is_predecessor, self._others))
+        if not is_foreign and (self.claim is not None or self._others or self._shared.cached.has_removed(self.obj)):
+            self._is_alone = True
+        self._serve(() if self.claim is None else self.claim.held, self._runtime.now())
+        if not self.is_discarding():
+            self._refuse(self._free_requests(), FileRemoved())
+
+    # --- the claims of others -----------------------------------------------------------------------------------------
+
+    def _blockers(self, request: Request) -> list[Claim]:
+        if self._is_full and not request.is_test:  # some may be dead
+            return list(self._others)
+        return [claim for claim in self._others if in_the_way(claim.held, request.lock.span)]
+
+    async def _meet_others(self, requests: Sequence[Request]) -> bool:
+        """For requests that came before the last operation; whether it has taken another."""
+        for request in requests:
+            self._judge(request)
+        waiting = [request for request in requests if not request.is_done]
+        claims, now = self._shared.claims, self._runtime.now().monotonic
+        for claim in filter(self._shared.is_predecessor, self._others if waiting or self.claim else ()):
+            view = await self._do(claims.revoke(self.obj, claim, self._who))
+            return view.status is not nfsstat3.NFS3ERR_ACCES
+        for request in waiting:
+            for claim in self._blockers(request):
+                if number := self._probes.unanswered(claim):
+                    self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}, which is silent")
+                    await self._do(claims.revoke(self.obj, claim, self._who, unless_answered=number))
+                    return True
+                if self._probes.is_due(claim, request, now):
+                    await self._ask(claim, waiting)
+                    return True
+        return False
+
+    async def _ask(self, claim: Claim, requests: Sequence[Request]) -> None:
+        view = await self._do(self._shared.claims.question(self.obj, claim, self._who))
+        asked = view.named(claim.name)
+        if asked is not None and view.status is nfsstat3.NFS3_OK:
+            self._probes.asked(asked)
+            self._poll_s = POLL_FIRST_S
+            for request in requests:
+                request.questions[claim.name] = asked.asked
+
+    def _judge(self, request: Request) -> None:
+        """End a request that cannot be granted, or a test."""
+        blockers, span = self._blockers(request), request.lock.span
+        confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
+        request.is_blocked |= any(claim.is_exact for claim in blockers)
+        if request.reclaims:
+            if not covers(self._inherited, span):
+                self.table.end(request, error=LockLost())
+        elif self._is_full and not request.is_test:
+            if len(confirmed) == len(blockers):
+                self.table.end(request, error=NoLocks(_FULL))
+        elif confirmed and not request.waits:
+            self.table.end(request, _as_lock(self.obj, in_the_way(confirmed[0].held, span) or span))
+        elif not blockers and request.is_test:
+            self.table.end(request)
+        elif not blockers and self.claim is not None and span in self.claim.wanted:
+            self.table.end(request, error=NoLocks(_TOO_MANY))
+
+
+def _as_lock(obj: int, span: Span) -> Lock:
+    return Lock(obj, None, span.start, span.end, span.exclusive, Kind(span.kind), span.pid, host=span.host)

@@ -1,0 +1,237 @@
+"""A *locker* is one run of a mount or an NFS server: what its front end calls."""
+
+from collections import Counter
+from collections.abc import Callable, Hashable, Sequence
+from itertools import count
+from typing import Final
+
+from qunfs.locks.bell import RELY_S, Bell
+from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.errors import Deadlock, LockLost
+from qunfs.locks.keeper import Keeper, Shared
+from qunfs.locks.ranges import Kind, Lock
+from qunfs.locks.surroundings import Cached, Runtime
+from qunfs.locks.table import Request
+from qunfs.objects.locks import CLIENT_BYTES, LABEL_BYTES_MAX
+from qunfs.protocol.model.operation import Credentials, QueryUpdate
+
+PLACE_BYTES: Final = 8
+RUN_BYTES: Final = 6
+_COUNT_BYTES: Final = 6
+"""With the client, the parts of a claim's name."""
+KEPT_MAX: Final = 1024
+"""Files with a claim, beyond which none outlasts its locks."""
+_AGAIN_S: Final = 0.02
+
+
+class Locker:
+    """``place`` is the same in all runs, of which only one lives at a time; ``run`` is never the same."""
+
+    def __init__(
+        self, core: QueryUpdate, runtime: Runtime, cached: Cached, client: int, place: bytes, run: bytes, label: str
+    ) -> None:
+        self.keepers: Final[dict[int, Keeper]] = {}
+        self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
+        self.losses: Final[Counter[int]] = Counter()
+        """By user, how often locks were lost."""
+        self._runtime = runtime
+        self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
+        claims, numbers = Claims(core, client), count()
+        self.bell: Final = Bell(claims, runtime, self._rung)
+        self._shared = Shared(
+            claims,
+            runtime,
+            cached,
+            self.bell,
+            label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore"),
+            lambda: self._place + run[:RUN_BYTES] + next(numbers).to_bytes(_COUNT_BYTES, "big"),
+            self._is_predecessor,
+            lambda: len(self.keepers) <= KEPT_MAX,
+            self._lost,
+        )
+        self._heir = Credentials(0, 0)
+
+    # --- locking ------------------------------------------------------------------------------------------------------
+
+    def request(
+        self, lock: Lock, who: Credentials, *, wait: bool = False, offer: bool = False, reclaim: bool = False
+    ) -> Request:
+        """``reclaim``: it ends in LockLost unless the last run's claim covers it, and has never been revoked."""
+        lock = lock._replace(uid=who.uid)
+        request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
+        keeper = self._keeper(lock.obj, who)
+        keeper.add(request)
+        if not request.is_done and wait and lock.kind != Kind.FLOCK and self._closes_circle(lock):
+            keeper.table.end(request, error=Deadlock())
+        return request
+
+    def test(self, lock: Lock, who: Credentials) -> Request:
+        request = Request(lock, who, self._runtime.signal(), is_test=True)
+        self._keeper(lock.obj, who).add(request)
+        return request
+
+    def cancel(self, request: Request) -> None:
+        """Withdraw a request that waits or is offered."""
+        keeper = self.keepers.get(request.lock.obj)
+        if keeper is None:
+            return
+        if request in keeper.table.offers:
+            keeper.table.offers.remove(request)
+        elif not request.is_done:
+            keeper.table.end(request, request.lock._replace(owner=None))
+        keeper.changed()
+
+    def accept(self, offer: Request) -> bool:
+        """Turn an offer into a lock; whether it still stood."""
+        keeper = self.keepers.get(offer.lock.obj)
+        if keeper is None or offer not in keeper.table.offers:
+            return False
+        keeper.table.accept(offer)
+        keeper.changed()
+        return True
+
+    def unlock(self, gap: Lock) -> bool:
+        """Whether any of it had been lost."""
+        keeper = self.keepers.get(gap.obj)
+        if keeper is None:
+            return False
+        losers = {lock.uid for lock in keeper.table.lost if lock.owner == gap.owner and lock.overlaps(gap)}
+        keeper.table.unlock(gap)
+        _after_unlocking(keeper, losers)
+        return bool(losers)
+
+    def release(self, doomed: Callable[[Lock], bool]) -> int:
+        """End locks, lost locks and requests; how many."""
+        ended = 0
+        for keeper in list(self.keepers.values()):
+            table = keeper.table
+            requests = [request for request in table.requests if doomed(request.lock)]
+            locks = list(filter(doomed, [*table.taken(), *table.lost]))
+            if requests or locks:
+                losers = {lock.uid for lock in table.lost if doomed(lock)}
+                for request in requests:
+                    table.end(request, request.lock._replace(owner=None))
+                table.remove(doomed)
+                _after_unlocking(keeper, losers)
+            ended += len(requests) + len(locks)
+        return ended
+
+    def held(self, obj: int | None = None) -> list[Lock]:
+        return [lock for keeper in self._of(obj) for lock in keeper.table.held]
+
+    def waiting(self) -> list[Request]:
+        """Offers too."""
+        tables = [keeper.table for keeper in self.keepers.values()]
+        return [request for table in tables for request in (*table.requests, *table.offers) if request.waits]
+
+    def _of(self, obj: int | None) -> list[Keeper]:
+        if obj is None:
+            return list(self.keepers.values())
+        return [self.keepers[obj]] if obj in self.keepers else []
+
+    def _closes_circle(self, wanted: Lock) -> bool:
+        """Whether those in a lock's way wait, in the end, for its owner."""
+        seen: set[Hashable] = set()
+        waits = [request.lock for request in self.waiting() if not request.is_done]
+        following = [wanted]
+        while following:
+            lock = following.pop()
+            owners = {other.owner for other in self.keepers[lock.obj].table.obstacles(lock)} - seen
+            if wanted.owner in owners:
+                return True
+            seen |= owners
+            following += [other for other in waits if other.owner in owners]
+        return False
+
+    # --- fencing ------------------------------------------------------------------------------------------------------
+
+    def admits(self, uid: int, obj: int) -> bool:
+        """Whether a user may change an object now.  Raises LockLost if waiting is of no use."""
+        now, troubled = self._runtime.now(), self._shared.troubled
+        if troubled:
+            troubled -= {keeper for keeper in troubled if not keeper.is_troubled()}
+            if any(keeper.forbids(uid, obj) for keeper in troubled):
+                raise LockLost
+        for keeper in troubled if self.bell.heard.is_within(RELY_S, now) else self.keepers.values():
+            if not keeper.is_reliable(now) and any(lock.uid == uid for lock in keeper.table.held):
+                return False
+        return True
+
+    async def admit(self, uid: int, obj: int) -> None:
+        """Wait until it :meth:`admits`.  The caller waits in a query, where it can be given up like any other."""
+        while not self.admits(uid, obj):
+            await self.bell.hear()
+            await self._runtime.signal().wait(_AGAIN_S)
+
+    async def recover(self, obj: int) -> None:
+        """After unlocking a lost lock: wait until its user may go on."""
+        while obj in self.keepers and self.keepers[obj].is_discarding():
+            await self._runtime.signal().wait(_AGAIN_S)
+
+    def _lost(self, keeper: Keeper, locks: list[Lock]) -> None:
+        if not locks:
+            return
+        self.losses.update({lock.uid for lock in locks})
+        owners = ", ".join(sorted({f"process {lock.pid} of user {lock.uid}" for lock in locks}))
+        self._runtime.tell(
+            f"object {keeper.obj:x} (inode {keeper.obj}): the locks of {owners} are lost; "
+            "that user's changes here fail until they are unlocked or the file is closed"
+        )
+        for callback in self.on_lost:
+            callback(locks)
+
+    # --- beginning and end --------------------------------------------------------------------------------------------
+
+    def begin_grace(self, who: Credentials) -> None:
+        """Answer for the claims of the last run, so that its locks can be reclaimed."""
+        self._shared.in_grace, self._heir = True, who
+        self.bell.listen(who, self._must_listen)
+
+    def end_grace(self) -> None:
+        self._shared.in_grace = False
+        for keeper in self.keepers.values():
+            keeper.wake()
+
+    async def close(self, *, keep: bool = False) -> None:
+        """Give all claims back.  ``keep``: but for what is held or may still be reclaimed."""
+        self._shared.is_closing, self._shared.keeps_held = True, keep
+        if not keep:
+            self._shared.in_grace = False
+            self.release(lambda _: True)
+        for keeper in self.keepers.values():
+            keeper.wake()
+        while self.keepers:
+            await self._runtime.signal().wait(_AGAIN_S / 4)
+
+    def _keeper(self, obj: int, who: Credentials) -> Keeper:
+        keeper = self.keepers.get(obj)
+        if keeper is None:
+            keeper = self.keepers[obj] = Keeper(obj, self._shared, who)
+            self.bell.listen(who, self._must_listen)
+            self._runtime.spawn(lambda: self._keep(obj))
+        return keeper
+
+    async def _keep(self, obj: int) -> None:
+        await self.keepers[obj].run()
+        self._shared.troubled.discard(self.keepers.pop(obj))
+
+    def _must_listen(self) -> bool:
+        return bool(self.keepers) or (self._shared.in_grace and not self._shared.is_closing)
+
+    def _rung(self, files: Sequence[int], is_all: bool) -> None:
+        if self._shared.in_grace and not self._shared.is_closing:
+            for obj in files:
+                self._keeper(obj, self._heir)
+        for obj in files if is_all else self.keepers:
+            if obj in self.keepers:
+                self.keepers[obj].ring()
+
+    def _is_predecessor(self, claim: Claim) -> bool:
+        """Or this run has made it, and never heard that it had."""
+        return claim.name.startswith(self._place)
+
+
+def _after_unlocking(keeper: Keeper, losers: set[int]) -> None:
+    if losers:
+        keeper.forgive(losers)
+    keeper.changed()

@@ -1,0 +1,115 @@
+"""Ranges of a file: *locks* as their owners have them, and *spans* as other lockers see them."""
+
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from qunfs.objects import locks
+from qunfs.objects.locks import HOST_BYTES_MAX, excludes
+
+END: Final = locks.END
+"""Of a range that reaches as far as its file may ever grow."""
+
+
+class Kind(IntEnum):
+    """Locks of different kinds ignore each other."""
+
+    RECORD = 1
+    FLOCK = 2
+    BOTH = 3
+
+
+class Span(NamedTuple):
+    """The last two are only for showing."""
+
+    kind: int
+    start: int
+    end: int
+    exclusive: bool
+    pid: int = 0
+    host: bytes = b""
+
+
+EVERYTHING: Final = Span(Kind.BOTH, 0, END, True)
+
+
+class Lock(NamedTuple):
+    """The bytes of a file from ``start`` to just before ``end``."""
+
+    obj: int
+    owner: Hashable
+    start: int
+    end: int
+    exclusive: bool
+    kind: Kind = Kind.RECORD
+    pid: int = 0
+    note: Hashable = None
+    """Whatever the front end wants to remember."""
+    host: bytes = b""
+    """Where the owner is, if not on this machine."""
+    stays_here: bool = False
+    """Whether only owners of this locker may share it."""
+    uid: int = 0
+    """Set by the locker."""
+
+    @property
+    def span(self) -> Span:
+        exclusive = self.exclusive or self.stays_here
+        return Span(int(self.kind), self.start, self.end, exclusive, self.pid, self.host[:HOST_BYTES_MAX])
+
+    def overlaps(self, other: "Lock") -> bool:
+        return self.start < other.end and other.start < self.end
+
+    def excludes(self, other: "Lock") -> bool:
+        meets = self.overlaps(other) and bool(self.kind & other.kind)
+        return meets and (self.exclusive or other.exclusive) and self.owner != other.owner
+
+
+def without(held: Iterable[Lock], gap: Lock) -> Iterator[Lock]:
+    """What is left when an owner unlocks a range."""
+    for lock in held:
+        if lock.owner != gap.owner or not lock.overlaps(gap):
+            yield lock
+            continue
+        if lock.start < gap.start:
+            yield lock._replace(end=gap.start)
+        if gap.end < lock.end:
+            yield lock._replace(start=gap.end)
+
+
+def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
+    """The new lock replaces what its owner had there, and joins neighbours that are like it."""
+    others, joined = [], new
+    for lock in without(held, new):
+        touches = lock.end == new.start or new.end == lock.start
+        if touches and lock._replace(start=new.start, end=new.end) == new:
+            joined = joined._replace(start=min(lock.start, joined.start), end=max(lock.end, joined.end))
+        else:
+            others.append(lock)
+    return [*others, joined]
+
+
+def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
+    """Of spans that differ only in what is shown, the first."""
+    first: dict[tuple[int, ...], Span] = {}
+    for span in spans:
+        first.setdefault(span[:4], span)
+    return tuple(first.values())
+
+
+def covers(spans: Sequence[Span], wanted: Span) -> bool:
+    """Whether who has the spans keeps out all that the wanted one would."""
+    for kind in (Kind.RECORD, Kind.FLOCK):
+        if wanted.kind & kind:
+            reach = wanted.start
+            for start, end in sorted([s[1:3] for s in spans if s.kind & kind and s.exclusive >= wanted.exclusive]):
+                if start <= reach:
+                    reach = max(reach, end)
+            if reach < wanted.end:
+                return False
+    return True
+
+
+def in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
+    """The first of another locker's spans that excludes the wanted one."""
+    return next((span for span in spans if excludes(span, wanted)), None)

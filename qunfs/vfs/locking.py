@@ -1,0 +1,217 @@
+"""Locks and the file layer: what is refreshed, committed and discarded (docs/internals/locks.md)."""
+
+import contextlib
+import logging
+import os
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from hashlib import blake2b
+from typing import Any, Final, Protocol
+
+import trio
+
+from qunfs.locks.errors import LockLost
+from qunfs.locks.fence import Fence
+from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.locks.ranges import Lock
+from qunfs.locks.surroundings import Moment
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.open_file import OpenFile
+
+log = logging.getLogger(__name__)
+
+RETURN_S: Final = 2.0
+"""How long an ending front end tries to give its claims back; others can wait them out."""
+
+
+class Pages(Protocol):
+    """A kernel's pages of replicated files."""
+
+    async def refresh(self, file: OpenFile) -> None:
+        """Have it forget all that it has of a file."""
+
+    async def write_back(self, file: OpenFile) -> None:
+        """Have it send what programs have written to mappings."""
+
+
+class FileLocks:
+    """Of one mount, which uses :attr:`service` for everything."""
+
+    _layer: FileLayer
+    _files: Files
+    _pages: Pages
+
+    def __init__(self, service: MetadataService, client: int, place: bytes, label: str, nursery: trio.Nursery) -> None:
+        run = os.urandom(RUN_BYTES)
+        self.locker: Final = Locker(service.core, TrioRuntime(nursery), self, client, place, run, label)
+        self.service: Final = service.through(Fence(service.core, self.locker))
+
+    def attach(self, layer: FileLayer, files: Files, pages: Pages) -> None:
+        """Before the first lock."""
+        self._layer, self._files, self._pages = layer, files, pages
+        layer.locker = self.locker
+
+    async def unlock(self, gap: Lock) -> None:
+        """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
+        file = self._files.find(gap.obj)
+        try:
+            if file is not None and file.dirty and self._ends_writing(gap):
+                with self._files.using(gap.obj):
+                    await self._layer.report(file)
+        finally:
+            if self.locker.unlock(gap):
+                await self.locker.recover(gap.obj)
+                raise LockLost
+
+    def _ends_writing(self, gap: Lock) -> bool:
+        """A reader neither waits for the commit of another's writes nor gets its error."""
+        return any(lock.owner == gap.owner and lock.exclusive for lock in self.locker.held(gap.obj))
+
+    # --- for the locker -----------------------------------------------------------------------------------------------
+
+    async def refresh(self, obj: int) -> None:
+        """A lock may guard other files too, so no attributes stay."""
+        for other in {obj, *self._files.cache.forget_fresh()}:
+            self._files.kernel.invalidate(other)
+        file = self._files.find(obj)
+        if file is None or file.removed:
+            return
+        with self._files.using(obj):
+            try:
+                await self._layer.know(file, file.opener)
+            except StatusError as error:
+                if error.status not in GONE:
+                    raise
+            if file.replicated is not None:
+                await self._pages.refresh(file)
+
+    async def settle(self, obj: int, users: Collection[int]) -> None:
+        for file in self._guarded(obj, users):
+            try:
+                if file.users:
+                    with self._files.using(file.object):
+                        await self._commit(file, is_locked=file.object == obj)
+            except (StatusError, OSError, QunfsError):
+                if file.object == obj:  # of any other, its writer is going to hear
+                    raise
+
+    async def _commit(self, file: OpenFile, *, is_locked: bool) -> None:
+        if is_locked and file.replicated is not None:
+            await self._pages.write_back(file)
+        async with file.lock:  # a commit under way may name the claim
+            pass
+        await self._layer.report(file)
+
+    async def discard(self, obj: int, users: Collection[int]) -> None:
+        """Local contents stay: they are in the folder already, where no other holder writes."""
+        for file in self._guarded(obj, users):
+            if file.users and file.replicated is not None:
+                with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+                    await self._pages.write_back(file)  # which fails, and so ends them
+                    async with file.lock:
+                        self._drop_writes(file)
+                    await self._pages.refresh(file)
+
+    def _drop_writes(self, file: OpenFile) -> None:
+        state = file.replicated
+        if state is not None and file.dirty and not file.removed:
+            log.error("object %x: what was written to it under a lost lock is dropped", file.object)
+            state.draft.begin_at(state.draft.base)
+            self._files.kernel.misplaced(file)
+            self._files.losses.note(file.object, LockLost())
+            file.dirty, file.lost = False, nfsstat3.NFS3ERR_IO
+
+    def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
+        """The locked file, last, and those that its users have written."""
+        files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
+        written = [file for file in files if file.object != obj and file.dirty and file.writer.uid in users]
+        return written + [file for file in files if file.object == obj]
+
+    def has_removed(self, obj: int) -> bool:
+        file = self._files.find(obj)
+        return file is not None and file.removed and not file.removed_elsewhere
+
+
+def place_of(store: ContentStore) -> bytes:
+    """What the runs of a locker have in common.  A copy of the folder elsewhere is another place."""
+    where = os.fsencode(f"{socket.gethostname()} {store.folder.absolute()}")
+    return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
+
+
+@contextlib.asynccontextmanager
+async def locking(service: MetadataService, client: int, store: ContentStore, label: str) -> AsyncIterator[FileLocks]:
+    """Locks within the block; all claims are given back at its end."""
+    host, place = socket.gethostname(), place_of(store)
+    failure: Exception | None = None
+    async with trio.open_nursery() as nursery:
+        tasks = await nursery.start(_shielded_nursery)
+        locks = FileLocks(service, client, place, f"{host}:{os.getpid()} {label}", tasks)
+        try:
+            yield locks
+        except Exception as error:  # callers expect it as it is, and not in a group
+            failure = error
+        finally:
+            with trio.move_on_after(RETURN_S, shield=True):
+                await locks.locker.close()
+            tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+
+
+async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    """Its tasks outlast the front end's cancellation, after which they have claims to give back."""
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.shield = True
+        task_status.started(nursery)
+        await trio.sleep_forever()
+
+
+class _Signal:
+    """Most are set before anybody waits."""
+
+    __slots__ = ("_event", "_is_set")
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._event: trio.Event | None = None
+
+    def set(self) -> None:
+        self._is_set = True
+        if self._event is not None:
+            self._event.set()
+
+    async def wait(self, seconds: float) -> bool:
+        if self._is_set:
+            await trio.lowlevel.checkpoint()
+        else:
+            if self._event is None:
+                self._event = trio.Event()
+            with trio.move_on_after(seconds):
+                await self._event.wait()
+        return self._is_set
+
+
+class TrioRuntime:
+    """The locker's runtime."""
+
+    def __init__(self, nursery: trio.Nursery) -> None:
+        self._nursery = nursery
+
+    def now(self) -> Moment:
+        return Moment(trio.current_time(), time.time_ns())
+
+    def signal(self) -> _Signal:
+        return _Signal()
+
+    def spawn(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._nursery.start_soon(task)
+
+    def tell(self, line: str) -> None:
+        log.warning("%s", line)

@@ -1,0 +1,126 @@
+"""Lockers with file layers in this process, on a namespace in memory and by trio's clock."""
+
+import errno
+import itertools
+import os
+import random
+
+import pytest
+import trio
+
+from qunfs.blocks.vault import Vault
+from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.vfs.attribute_cache import AttributeCache
+from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.files import Files
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.replication import Replication
+from tests.contents.conftest import ALICE, SEAL, SUPERUSER, Blocks
+from tests.fuse.namespace import new_core
+
+TRIP_S = 0.001
+
+
+class Link:
+    """A core that takes time, and can be cut off."""
+
+    def __init__(self, core):
+        self.core, self.is_up, self.refusal = core, True, None
+
+    async def _pass(self):
+        await trio.sleep(TRIP_S / 2)
+        while not self.is_up:  # noqa: ASYNC110
+            await trio.sleep(0.5)
+
+    async def query(self, *calls):
+        await self._pass()
+        answers = await self.core.query(*calls)
+        await self._pass()
+        return answers
+
+    async def update(self, call):
+        await self._pass()
+        if self.refusal:
+            raise self.refusal
+        answer = await self.core.update(call)
+        await self._pass()
+        return answer
+
+
+class NoPages:
+    async def refresh(self, file): ...
+
+    async def write_back(self, file): ...
+
+
+class Site:
+    """A front end without a kernel."""
+
+    def __init__(self, core, store, blocks, nursery, place):
+        self.core, self.link = core, Link(core)
+        service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
+        self.locks = FileLocks(service, core.client, place, f"site {core.client}", nursery)
+        self.locker, self.service = self.locks.locker, self.locks.service
+        self.files = Files(store, AttributeCache(1.0, trio.current_time))
+        replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
+        self.layer = FileLayer(self.service, store, self.files, replication)
+        self.locks.attach(self.layer, self.files, NoPages())
+
+    async def create(self, name=b"f", mode=0o666):
+        new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)
+        return (await self.service.create(SUPERUSER, ROOT, name, createmode3.GUARDED, new)).obj
+
+    async def open(self, obj, who=ALICE):
+        return await self.layer.open(obj, os.O_RDWR, who)
+
+    async def take(self, lock, who=ALICE, **how):
+        """Whether it is granted."""
+        return await self.locker.request(lock, who, **how).outcome() is None
+
+    async def contents(self, obj):
+        handle = await self.open(obj)
+        try:
+            return await self.layer.read(handle, 0, 1000)
+        finally:
+            await self.layer.release(handle)
+
+
+def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=Kind.RECORD):
+    return Lock(obj, owner, start, end, not shared, kind, pid=owner)
+
+
+async def fails(awaitable, number=errno.EIO):
+    with pytest.raises(OSError) as raised:  # noqa: PT011
+        await awaitable
+    assert raised.value.errno == number
+
+
+@pytest.fixture
+def clock(autojump_clock):
+    """It counts only among the arguments of the test itself."""
+    return autojump_clock
+
+
+@pytest.fixture
+def blocks():
+    return Blocks()
+
+
+@pytest.fixture
+async def site(tmp_path, nursery, blocks):
+    core, numbers, stores = new_core(), itertools.count(2), []
+
+    def make(client=None, place=None):
+        number = next(numbers)
+        own = core.other_client(number)
+        own.client = client or number
+        stores.append(ContentStore(tmp_path / str(number)))
+        return Site(own, stores[-1], blocks, nursery, place or bytes([number]) * 8)
+
+    yield make
+    for store in stores:
+        store.close()
