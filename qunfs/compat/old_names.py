@@ -238,6 +238,7 @@ RENAMED: Final = {
     "qunfs.fuse_client.namespace.NamespaceOperations": "qunfs.fuse_client.operations.QunfsOperations",
     "qunfs.fuse_client.namespace.log": "qunfs.fuse_client.name_lookup.log",
     "qunfs.fuse_client.namespace.void_in_kernel": "qunfs.fuse_client.cache_updates.void_in_kernel",
+    "qunfs.fuse_client.setattr.requested": "qunfs.compat.old_setattr.requested",
     "qunfs.fuse_client.turns.Turns": "qunfs.vfs.cheap_lock.CheapLock",
     "qunfs.cli.asking.credentials_of": "qunfs.admin.credentials.credentials_of",
     "qunfs.cli.causes.explanations": "qunfs.cli.replica_view.explanations",

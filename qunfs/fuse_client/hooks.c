@@ -40,7 +40,7 @@ static void note(fuse_req_t req)
 #define KNOWN(X) \
     X(lookup, (const char *name), (name), ) \
     X(getattr, (info fi), (fi), ) \
-    X(setattr, (struct stat *attr, int to_set, info fi), (attr, to_set, fi), current->flags = to_set) \
+    X(setattr, (struct stat *attr, int to_set, info fi), (attr, to_set, fi), attr->st_nlink = to_set) \
     X(mknod, (const char *name, mode_t mode, dev_t rdev), (name, mode, rdev), ) \
     X(mkdir, (const char *name, mode_t mode), (name, mode), ) \
     X(unlink, (const char *name), (name), ) \

@@ -7,6 +7,7 @@ from typing import Final
 
 import pyfuse3
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owns_by_capability
 from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
@@ -19,9 +20,12 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 
+__getattr__ = attributes_of(__name__)
+
 _SET_ID: Final = stat.S_ISUID | stat.S_ISGID
-_ABOUT_NS: Final = 10_000_000_000
-"""A requested time this close to the present is taken to mean "now"."""
+_ATIME_NOW: Final = 1 << 7
+_MTIME_NOW: Final = 1 << 8
+"""Among the flags of a request, which hooks.c puts into its unused st_nlink."""
 
 
 class AttributeWriter:
@@ -60,7 +64,7 @@ class AttributeWriter:
             credentials = handle.credentials  # ftruncate(2) may do what the open was allowed to
         known = self._known_attributes(inode)
         owned = known is None or credentials.uid in (SUPERUSER.uid, known.uid) or owns_by_capability(ctx, known)
-        new = requested(attr, fields, None if owned else known, self._files.now_ns())
+        new = changes_of(attr, fields, None if owned else known)
         if new == sattr3() and fields.update_mode:
             return await self._without_set_id(inode, stat.S_IMODE(attr.st_mode), credentials)
         if new.atime is not None:
@@ -118,34 +122,24 @@ class AttributeWriter:
         return self._attributes.entry(self._attributes.learn(result.obj_wcc.after, asked), asked)
 
 
-def requested(
-    attr: pyfuse3.EntryAttributes,
-    fields: pyfuse3.SetattrFields,
-    others: fattr3 | None = None,
-    now_ns: int = 0,
-    *,
-    as_owner: bool = True,
-) -> sattr3:
+def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None = None) -> sattr3:
     """The sattr3 of a FUSE SETATTR; ``others``: the object's attributes if the caller lacks an owner's rights to it.
 
-    The kernel does not say whether a time was chosen by the caller or just means "now", nor whether a mode was chosen
-    or just lost its set-id bits to a write.  Only an owner may choose.  So for anybody else a time close to the present
-    means "now", and clearing the bits is left to the SETATTR that reports the write.  Everything else is sent for the
-    replicas to judge, even if the kernel allowed it because of a capability or an outdated owner.
+    Only an owner may choose times and mode.  Anybody else may set times to "now", and may lose set-id bits to a write,
+    which is left to the SETATTR that reports it.  Everything else is sent for the replicas to judge, even if the kernel
+    allowed it because of a capability or an outdated owner.
 
     A time that is out of range becomes the nearest one in range, as on local file systems.
-
-    ``as_owner=False`` is the first release's way to say that the caller chose nothing: no mode, and times are "now".
     """
 
-    def time(wanted: bool, value: int) -> int | time_how | None:
+    def time(wanted: bool, value: int, now: int) -> int | time_how | None:
         if not wanted:
             return None
-        if not as_owner or (others is not None and abs(value - now_ns) < _ABOUT_NS):
+        if others is not None and attr.st_nlink & now:
             return SET_TO_CLIENT_TIME
         return min(max(value, TIME_MIN), TIME_MAX)
 
-    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode and as_owner else None
+    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
     if others is not None and mode is not None and mode == others.mode & ~(_SET_ID & ~mode):
         mode = None
     return sattr3(
@@ -153,8 +147,8 @@ def requested(
         uid=attr.st_uid if fields.update_uid else None,
         gid=attr.st_gid if fields.update_gid else None,
         size=attr.st_size if fields.update_size else None,
-        atime=time(fields.update_atime, attr.st_atime_ns),
-        mtime=time(fields.update_mtime, attr.st_mtime_ns),
+        atime=time(fields.update_atime, attr.st_atime_ns, _ATIME_NOW),
+        mtime=time(fields.update_mtime, attr.st_mtime_ns, _MTIME_NOW),
     )
 
 

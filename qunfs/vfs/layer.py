@@ -28,6 +28,7 @@ from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
 from qunfs.vfs.roots import is_replicated, may_be_outdated, root_ctime
+from qunfs.vfs.tails import forget_appends
 
 log = logging.getLogger(__name__)
 
@@ -309,6 +310,7 @@ class FileLayer:
                 raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
             self._contents.write(handle, 0, b"")
             assert handle.file.local.fd is not None
+            forget_appends(handle.file.local.fd)
             change(handle.file.local.fd)
 
         await self.write(handle, 0, b"", before, appends=False)

@@ -126,6 +126,34 @@ def test_a_signal_that_is_handled_does_not_interrupt(stuck: OneReplica) -> None:
     assert path.is_dir()
 
 
+def test_a_program_can_be_killed_after_a_handled_signal_has_used_up_the_interrupt(stuck: OneReplica) -> None:
+    command = [sys.executable, "-c", HANDLES_THE_SIGNAL, stuck.m / "never waited for"]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as program:
+        assert program.stdout.readline() == b"ready\n"
+        eventually(lambda: waits(program))
+        program.send_signal(signal.SIGINT)
+        time.sleep(2 * LOOK_S)
+        program.kill()
+        assert program.wait(PATIENCE_S) == -signal.SIGKILL
+
+
+def test_a_program_can_be_killed_that_waits_for_what_another_has_opened(one: OneReplica) -> None:
+    with open(one.m / "inherited", "wb", 0) as file:
+        code = "import os, sys; os.write(2, b'x'); print(flush=True); sys.stdin.readline(); os.close(2)"
+        with subprocess.Popen(
+            [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=file
+        ) as program:
+            program.stdout.readline()
+            one.stop_answering()
+            try:
+                program.stdin.close()
+                eventually(lambda: waits(program))
+                program.kill()
+                assert program.wait(PATIENCE_S) == -signal.SIGKILL
+            finally:
+                one.answer()
+
+
 def test_who_is_dying(tmp_path: Path) -> None:
     def dying(flags: int, code: int, state: str = "S", **masks: int) -> bool:
         folder = tmp_path / "7"

@@ -10,16 +10,23 @@ import struct
 import subprocess
 import sys
 import threading
+import time
+from types import SimpleNamespace
 
+import pyfuse3
 import pytest
 
 from qunfs.fuse_client import hooks, hooks_library
 from qunfs.fuse_client.lock_requests import END
+from qunfs.fuse_client.setattr import changes_of
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import REPOSITORY, is_mounted, refused
+from tests.fuse.samples import FIELDS
 from tests.support.programs import PATIENCE_S, skip_without_fuse
 
 FLOCK = struct.Struct("hhqqi4x")
+MTIME_NOW = 1 << 8
 MANY_WAIT = """
 import fcntl, sys, threading
 for _ in range(int(sys.argv[2])):
@@ -112,3 +119,10 @@ def test_a_mount_whose_hooks_did_not_take_is_refused(tmp_path):
     assert (done.returncode, done.stdout) == (1, "")
     assert "does not call libfuse in a way that qunfs knows" in done.stderr
     assert not is_mounted(tmp_path / "m")
+
+
+def test_only_a_time_that_the_kernel_calls_now_is_one_that_others_may_set():
+    attr, fields = pyfuse3.EntryAttributes(), SimpleNamespace(**{name: "time" in name for name in FIELDS})
+    attr.st_atime_ns = attr.st_mtime_ns = now = time.time_ns()
+    attr.st_nlink = MTIME_NOW
+    assert changes_of(attr, fields, others=object()) == sattr3(atime=now, mtime=SET_TO_CLIENT_TIME)
