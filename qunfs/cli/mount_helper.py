@@ -53,6 +53,7 @@ def helper(
       client=NAME    the client to mount as
       contents=PATH  the local directory for file contents
       wait=SECONDS   how long mounting waits for a quorum (30)
+      subdir=PATH    mount only this directory of the tree
       ro             read-only
       soft           fail a request with EIO when it has waited too long
       timeo=N        how long that is, in tenths of a second (600)

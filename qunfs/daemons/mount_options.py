@@ -23,6 +23,7 @@ OPTION_TYPES: Final = {
     "nodeleg": bool,
     "cache_mb": int,
     "metrics": str,
+    "subdir": str,
     "soft": bool,
     "timeo": int,
     "nonempty": bool,
@@ -57,7 +58,11 @@ def parse_options(texts: Sequence[str]) -> dict[str, str | None]:
 
 def as_words(given: dict[str, str | None]) -> list[str]:
     """What :func:`parse_options` reads back."""
-    return [name if value is None else f"{name}={value}" for name, value in given.items()]
+    return [name if value is None else f"{name}={_quoted(value)}" for name, value in given.items()]
+
+
+def _quoted(value: str) -> str:
+    return f'"{value}"' if "," in value or value != value.strip() else value
 
 
 def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dict[str, float | bool]:
@@ -87,6 +92,10 @@ def _value_of(name: str, value: str | None) -> float | bool:
         from qunfs.metrics.address import parse
 
         return bool(parse(value or ""))
+    if name == "subdir":
+        if not value or ".." in value.split("/"):
+            raise LocalError(f'-o subdir={value or ""}: give the path of a directory from the root, without ".."')
+        return True
     kind = OPTION_TYPES[name]
     if kind is bool:
         if value is not None:

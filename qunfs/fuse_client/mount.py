@@ -22,10 +22,12 @@ from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
 from qunfs.fuse_client import hooks, interrupts
 from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.fuse_client.subtree import confine, find_top
 from qunfs.host import mounts
 from qunfs.host.fuse_checks import DEVICE, require_fusermount
 from qunfs.host.processes import followed
 from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, raise_descriptor_limit
@@ -75,6 +77,8 @@ class MountOptions:
     """What the kernel is told, such as ``ro``."""
     patience: float = math.inf
     """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
+    subdir: str = ""
+    """The path of the directory to mount."""
 
     def fuse_options(self) -> set[str]:
         """The options for libfuse."""
@@ -120,6 +124,7 @@ async def serve(
                 replicating(blocks, contents) as replication,
             ):
                 await gathered.recover(service, store)
+                top = await find_top(service, options.subdir)
                 operations = QunfsOperations(
                     service,
                     store,
@@ -129,7 +134,10 @@ async def serve(
                     gathering=gathered,
                     replication=replication,
                     noatime="noatime" in options.flags,
+                    top=top,
                 )
+                if top != ROOT:
+                    confine(operations, top)
                 if gauges is not None:
                     gauges["open files"] = operations.open_files
                 await _Session(operations, mountpoint, give_up).run(options, on_ready)

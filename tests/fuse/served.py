@@ -42,7 +42,8 @@ async def _run(mountpoint: Path, contents: Path, path: str | None, options: Moun
 def main() -> int:
     mountpoint, contents, *rest = sys.argv[1:]
     path = next((word for word in rest if "=" not in word), None)
-    options = {name: float(value) for name, value in (word.split("=") for word in rest if "=" in word)}
+    given = dict(word.split("=") for word in rest if "=" in word)
+    options = {name: value if name == "subdir" else float(value) for name, value in given.items()}
     if options.pop("noatime", False):
         options["flags"] = frozenset({"noatime"})
     logging.basicConfig(level=logging.INFO)

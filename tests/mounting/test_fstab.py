@@ -79,6 +79,19 @@ def test_a_line_of_fstab_is_mounted_once_and_is_not_lossy(machine: Machine, syst
     machine.run("qunfs umount mnt")
 
 
+def test_a_line_of_fstab_mounts_a_directory_of_the_tree(machine: Machine, system: System) -> None:
+    machine.run("mount -t qunfs cluster mnt; mkdir -p 'mnt/part/a, b/inside'; umount mnt")
+    option = r'subdir="/part/a,\040b"'
+    (machine.home / "fstab").write_text(f"{system.cluster.directory} {machine.home}/mnt qunfs {option}\n")
+    assert machine.run("mount -a; mount -a; ls mnt") == "inside\n"
+    assert "/mnt (process" in machine.run("qunfs status cluster")
+    machine.run("mkdir -p whole; qunfs mount cluster whole --client client-2; rm -r whole/part; qunfs umount whole")
+    assert "Stale file handle" in machine.run("ls mnt", 2)
+    assert "/mnt (process" in machine.run("qunfs status cluster")
+    machine.run("qunfs umount mnt")
+    assert "/part does not exist" in machine.run("mount $PWD/mnt", 32)
+
+
 def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(machine: Machine, system: System) -> None:
     machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
     assert "async_updates,show_source" in processes.arguments_of(server_of(system))
