@@ -6,6 +6,7 @@ from types import TracebackType
 
 import pyfuse3
 
+from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories
 from qunfs.nfs.types import RENAME3res, fattr3, wcc_data
 from qunfs.objects.ids import is_directory
@@ -65,9 +66,8 @@ class _Changing:
 class CacheUpdates:
     """Applies the outcome of each update to the caches."""
 
-    def __init__(self, files: Files, directories: Directories, doubt: Callable[[int], object] = void_in_kernel) -> None:
-        """``doubt`` is told of objects that an update may or may not have changed."""
-        self._doubt = doubt
+    def __init__(self, files: Files, directories: Directories, dentries: Dentries) -> None:
+        self._dentries = dentries
         self._files = files
         self._directories = directories
         self._cache = files.cache
@@ -75,7 +75,7 @@ class CacheUpdates:
 
     def changing(self, *places: tuple[int, bytes], objects: tuple[int | None, ...] = ()) -> _Changing:
         """A context manager around an update of these objects and ``places``, each a directory and a name."""
-        return _Changing(self._names, self._cache, self._directories, places, objects, self._doubt)
+        return _Changing(self._names, self._cache, self._directories, places, objects, self._dentries.doubt)
 
     def names_changed(self, directory: int, wcc: wcc_data, names: dict[bytes, int], asked: float) -> None:
         """An update bound names in a directory to objects, or to ABSENT."""
@@ -116,7 +116,9 @@ class CacheUpdates:
         if is_directory(obj):
             self._files.directory_removed(attributes)
             return
-        if attributes.nlink == 0:
-            self._files.removed(obj, attributes)
-        else:
+        if attributes.nlink:
             self._files.learn(attributes, asked)
+        elif self._dentries.may_hold(obj):
+            self._files.hold(obj, attributes)
+        else:
+            self._files.removed(obj, attributes)

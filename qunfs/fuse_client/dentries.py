@@ -45,6 +45,12 @@ class Dentries:
         place.is_dropped = True
         return self.void(place.object)
 
+    def may_hold(self, obj: int) -> bool:
+        """Whether the kernel is yet to forget a file without a name.  Outdated names must not delay that."""
+        for place in self._to_drop(obj, lambda _: True):
+            pyfuse3.invalidate_entry_async(self._inode(place.directory), place.name, ignore_enoent=True)
+        return self.void(obj)
+
     async def make_way(self, directory: int, obj: int) -> None:
         """Before the kernel hears of a directory that another mount has moved here from a different parent.
 

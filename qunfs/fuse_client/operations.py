@@ -18,6 +18,7 @@ request by the name of its handler, those with an underscore included.
 import errno
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -45,6 +46,7 @@ from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.range_requests import RangeRequests
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.setattr import AttributeWriter
+from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
@@ -56,7 +58,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.name_cache import ABSENT, NameCache
+from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.ranges import Ranges
 from qunfs.vfs.replication import Replication
@@ -120,8 +122,9 @@ class QunfsOperations(pyfuse3.Operations):
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
         self._opener = Opener(self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None)
-        dentries = Dentries(attributes.places, names, top)
-        caches = CacheUpdates(files, directories, dentries.doubt)
+        self._unlinking = Unlinking(files, self._layer, has_roots=replication is not None)
+        self._dentries = dentries = Dentries(attributes.places, names, top)
+        caches = CacheUpdates(files, directories, dentries)
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._layer, self._handles
         )
@@ -147,11 +150,13 @@ class QunfsOperations(pyfuse3.Operations):
 
     async def close(self) -> None:
         """Report the writes to files that are still open."""
+        self._files.forget_all()
         await self._layer.close()
 
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
         for inode, _ in inode_list:
-            self._files.forget_directory(inode)
+            if not (self._files.is_held(inode) and self._dentries.void(inode)):  # it also gives single lookups back
+                self._files.forgotten(inode)
 
     @prompt_handler
     def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
@@ -261,9 +266,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        if file := self._layer.outdated(self._names.object_at(parent_inode, name) or ABSENT):
-            await self._layer.before_unlink(file, self._credentials.of(ctx))
-        await self._namespace.unlink(parent_inode, name, ctx)
+        unlink = partial(self._namespace.unlink, parent_inode, name, ctx)
+        await self._unlinking.run(parent_inode, name, self._credentials.of(ctx), unlink)
 
     @handler
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
@@ -279,12 +283,10 @@ class QunfsOperations(pyfuse3.Operations):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        if file := self._layer.outdated(self._names.object_at(parent_inode_new, name_new) or ABSENT):
-            await self._layer.before_unlink(file, self._credentials.of(ctx))
         await self._layer.commit_mapped()
-        await self._namespace.rename(
-            parent_inode_old, name_old, parent_inode_new, name_new, flags, ctx, self._layer.before_replacing
-        )
+        source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
+        rename = partial(self._namespace.rename, *source, *target, flags, ctx, self._layer.before_replacing)
+        await self._unlinking.run(*target, self._credentials.of(ctx), rename)
 
     # --- contents -----------------------------------------------------------------------------------------------------
 

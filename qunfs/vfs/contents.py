@@ -7,6 +7,7 @@
     FOLDER/power.json      when it has lost power: see power_cuts.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
+    FOLDER/spare/removed-ID  the contents of a removed object that the kernel may still ask for
 
 A content file's sticky bit, its *mark*, says that it holds changes which the attribute object has not been told about
 and which its size does not betray.  The bit is set before the first such write and cleared after the SETATTR, so that
@@ -85,6 +86,7 @@ class ContentStore:
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
+            self._aside: dict[int, str] = {}
             self.cuts: Final = PowerCuts(folder)
             self.syncing: Final = Syncing(folder, self._path, self.cuts)
         except BaseException:
@@ -114,7 +116,7 @@ class ContentStore:
             raise LocalError(f"{folder / 'store'} does not hold a UUID: restore it, or use another folder") from error
 
     def _path(self, obj: int) -> str:
-        return f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
+        return self._aside.get(obj) or f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
 
     def open(self, obj: int) -> int | None:
         """A descriptor of an object's contents, or None when there are none here.
@@ -179,9 +181,18 @@ class ContentStore:
         finally:
             os.close(fd)
 
+    def set_aside(self, obj: int) -> None:
+        """Keep the contents of a removed object until they are discarded or detached, or until the next start."""
+        aside = f"{self._spare}/removed-{obj:016x}"
+        self.syncing.removed(obj)
+        with contextlib.suppress(OSError):  # there are none, or they stay where they are
+            os.rename(self._path(obj), aside)
+            self._aside[obj] = aside
+
     def discard(self, obj: int) -> None:
         """Remove an object's contents, on which no descriptor may be open: what they were in may serve another."""
         path = self._path(obj)
+        self._aside.pop(obj, None)
         self.syncing.removed(obj)
         if self._spares >= SPARES_MAX or not self._retire(path):
             _unlink(path)
@@ -189,7 +200,7 @@ class ContentStore:
     def detach(self, obj: int) -> None:
         """Remove an object's contents; descriptors of them stay good."""
         self.syncing.removed(obj)
-        _unlink(self._path(obj))
+        _unlink(self._aside.pop(obj, self._path(obj)))
 
     # --- spare files ------------------------------------------------------------------------------------------------
 

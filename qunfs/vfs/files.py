@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from qunfs.base.recent import remember
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser, mode_without_set_id
 from qunfs.protocol.model.operation import Credentials
@@ -34,7 +35,7 @@ TIMES_MAX: Final = 16_384
 """Objects whose local access times are remembered after they are closed."""
 
 REMOVED_MAX: Final = 1024
-"""Removed directories whose attributes are remembered until the kernel forgets them, which it mostly does at once."""
+"""Removed directories, and as many files, that are kept until the kernel forgets them, which it mostly does at once."""
 
 
 class Files:
@@ -67,6 +68,8 @@ class Files:
         """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""
+        self._held: OrderedDict[int, fattr3 | OpenFile] = OrderedDict()
+        """The same for files.  One is only set aside until it is used; from then on it is pinned."""
 
     @property
     def names(self) -> NameCache:
@@ -77,6 +80,8 @@ class Files:
     def find(self, obj: int) -> OpenFile | None:
         """The open file of an object, if it is in use and its attributes are known."""
         file = self._open.get(obj)
+        if file is None and obj in self._held:
+            file = self._revive(obj)
         return file if file is not None and file.attributes is not None else None
 
     def all(self) -> list[OpenFile]:
@@ -87,7 +92,7 @@ class Files:
         """The open file of an object, with one more user."""
         file = self._open.get(obj)
         if file is None:
-            file = self._open[obj] = OpenFile(obj)
+            file = self._open[obj] = self._revive(obj) if obj in self._held else OpenFile(obj)
         file.users += 1
         return file
 
@@ -114,6 +119,10 @@ class Files:
     def is_here(self, attributes: fattr3) -> bool:
         """Whether the contents of a file are in a store of this mount's, or in none yet."""
         return attributes.store in self.stores
+
+    def _has_contents(self, file: OpenFile, attributes: fattr3) -> bool:
+        """Whether those that are open are still the file's: another store may have taken over, or blocks."""
+        return self.is_here(attributes) and not (attributes.store == REPLICATED and file.local.fd is not None)
 
     def require_here(self, file: OpenFile, *, to_change: bool = False) -> None:
         """Refuse to use contents of another store; empty ones can be read everywhere."""
@@ -158,7 +167,7 @@ class Files:
         self._refused = self.gathering.refused
         for obj in self.gathering.spared:
             self._uncache(obj)
-            self.forget_directory(obj)
+            self.forgotten(obj)
             if obj in self._open:
                 self._open[obj].doubted = True
 
@@ -197,7 +206,7 @@ class Files:
             if file.removed:
                 size = file.size
                 attributes = attributes._replace(size=size, used=size)
-            if file.dirty and self.is_here(attributes):
+            if file.dirty and self._has_contents(file, attributes):
                 attributes = _with_changes(file, attributes)
         if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
             attributes = as_left(self._contents, attributes)
@@ -248,13 +257,52 @@ class Files:
                 size = file.replicated.draft.size  # a newer size may be known, but not its root
             if file.attributes is None or attributes.ctime >= file.attributes.ctime:
                 file.attributes = attributes
-            if not self.is_here(file.attributes):  # another store took them over: nobody sees the old ones again
+            if not self._has_contents(file, file.attributes):  # nobody sees the old ones again
                 file.lose_contents()
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
             file.local.loaded = file.removed = True
         file.doubted = False
         self.detach(obj)
+
+    def hold(self, obj: int, attributes: fattr3) -> None:
+        """The same for a file that the kernel still knows: a bind mount or O_PATH may use it until it is forgotten."""
+        if obj in self._open:
+            if obj not in self._held:
+                self._held[obj] = self.pin(obj)
+            self.removed(obj, attributes)
+        else:
+            self.cache.forget(obj)
+            self._held[obj] = attributes
+            self._dispose(obj, self._contents.set_aside)
+        if len(self._held) > REMOVED_MAX:
+            self.forgotten(next(iter(self._held)))
+
+    def _revive(self, obj: int) -> OpenFile:
+        attributes = self._held[obj]
+        assert not isinstance(attributes, OpenFile)
+        file = self._held[obj] = self._open[obj] = OpenFile(obj, users=1)
+        self.removed(obj, attributes)
+        return file
+
+    def is_held(self, obj: int) -> bool:
+        return obj in self._held
+
+    def forgotten(self, obj: int) -> None:
+        """The kernel has dropped an inode."""
+        held = self._held.pop(obj, None)
+        if held is None:
+            self.forget_directory(obj)
+        elif isinstance(held, OpenFile):
+            self.unpin(held)
+        else:
+            self._forget(obj)
+            self._dispose(obj, self._contents.discard)
+
+    def forget_all(self) -> None:
+        """The kernel has let go of the mount."""
+        for obj in list(self._held):
+            self.forgotten(obj)
 
     def _forget(self, obj: int) -> None:
         self.kernel.forget(obj)
@@ -287,7 +335,7 @@ class Files:
         return self._directories.get(obj)
 
     def forget_directory(self, obj: int) -> None:
-        """The kernel has dropped an inode."""
+        """Nobody is going to ask for a removed directory."""
         if self._directories.pop(obj, None) is not None:
             self._forget(obj)
 

@@ -200,7 +200,7 @@ class ReplicatedContents:
                 continue
             began = trio.current_time()
             for file in self._files.all():
-                if file.handles and file.draft is not None and replication.may_write():
+                if (file.handles or file.removed) and file.draft is not None and replication.may_write():
                     try:
                         await self._renew_if_removed(file, replication.vault)
                     except _FAILURES as error:

@@ -55,6 +55,20 @@ async def test_local_writes_that_a_takeover_has_lost_are_an_error(mount):
         await one.io.fsync(handle)
 
 
+async def test_local_writes_that_a_takeover_has_lost_do_not_show_in_the_size(mount):
+    before, other = mount(replicated=False), mount()
+    obj = await before.create()
+    await before.put(obj, b"local")
+    one = mount(store=before.store)
+    await one.write(await one.open(obj), 0, b"lost")
+    await other.put(obj, b"shared", flags=ANEW)
+    seen = (await one.service.getattr(SUPERUSER, obj)).obj_attributes
+    one.files.learn(seen, one.files.cache.now())
+    assert one.files.seen_here(seen).size == len(b"shared")
+    one.files.removed(obj, seen)
+    assert one.files.seen_here(seen).size == len(b"shared")
+
+
 async def test_memory_is_bounded_with_many_writers_at_once(mount, monkeypatch):
     monkeypatch.setattr(replicated, "HELD_MAX", 100_000)
     one = mount()
