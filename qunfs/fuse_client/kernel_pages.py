@@ -123,6 +123,8 @@ class KernelPages:
         if direct and file.handles > 1 and (had := self._kernel.size_of(file.object)).is_read:
             had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
             with self._kernel.waiting(handle):
+                if not halved:  # or the next read would commit, with its page locked
+                    await self._layer.catch_up(file)
                 await self._tell(file, _drop, file.object)
         return written
 
