@@ -80,6 +80,15 @@ async def test_what_is_stable_survives_a_power_cut(site, nfs, file, how):
     assert await site.restart(nfs).contents(file) == b"abc"
 
 
+async def test_a_file_that_has_replaced_another_survives_a_power_cut(site, nfs, top):
+    await nfs.file(top, b"conf", b"old")
+    draft = await nfs.file(top, b"draft")
+    ok(await nfs.put(draft, b"new", how=UNSTABLE))
+    ok(await nfs.rename(top, b"draft", top, b"conf"))
+    site.disk.lose_power()
+    assert await site.restart(nfs).contents(draft) == b"new"
+
+
 @pytest.mark.parametrize("size", [0, 1, 5])
 async def test_a_new_size_survives_a_power_cut(site, nfs, top, size):
     file = await nfs.file(top, data=b"abc")
