@@ -154,6 +154,7 @@ class NamespaceUpdates:
         flags: int,
         ctx: pyfuse3.RequestContext,
         before_replacing: Callable[[int], Awaitable[None]] | None = None,
+        before_naming: Callable[[int], Awaitable[None]] | None = None,
     ) -> None:
         if flags & ~_RENAME_FLAGS:
             raise pyfuse3.FUSEError(errno.EINVAL)
@@ -164,7 +165,14 @@ class NamespaceUpdates:
         leaving = self._places.leaving((*source, moved), (*target, replaced))
         with self._caches.changing(source, target, objects=(moved, replaced)), leaving:
             result = await self._service.rename(
-                self._credentials.of(ctx), *source, *target, flags, moved, replaced, before_replacing=before_replacing
+                self._credentials.of(ctx),
+                *source,
+                *target,
+                flags,
+                moved,
+                replaced,
+                before_replacing=before_replacing,
+                before_naming=before_naming,
             )
             check(result.unfit or result.status)
             self._caches.renamed(source, target, flags, result, asked)

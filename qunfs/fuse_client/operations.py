@@ -262,6 +262,7 @@ class QunfsOperations(pyfuse3.Operations):
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         await self._layer.commit_mapped()
+        await self._layer.before_naming(inode)
         return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
 
     @handler
@@ -285,7 +286,8 @@ class QunfsOperations(pyfuse3.Operations):
     ) -> None:
         await self._layer.commit_mapped()
         source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
-        rename = partial(self._namespace.rename, *source, *target, flags, ctx, self._layer.before_replacing)
+        before = self._layer.before_replacing, self._layer.before_naming
+        rename = partial(self._namespace.rename, *source, *target, flags, ctx, *before)
         await self._unlinking.run(*target, self._credentials.of(ctx), rename)
 
     # --- contents -----------------------------------------------------------------------------------------------------
@@ -349,8 +351,11 @@ class QunfsOperations(pyfuse3.Operations):
         handle = self._handles[fh]
         handle.caller = current.thread
         if handle.file.replicated is None:
-            return self._layer.write(handle, off, buf, appends=self._kernel.is_append(handle.file, off, current.flags))
-        return self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
+            appends = self._kernel.is_append(handle.file, off, current.flags)
+            writing = self._layer.write(handle, off, buf, appends=appends)
+        else:
+            writing = self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
+        return self._layer.watch_pages(handle.file, writing) if current.mapped else writing
 
     @handler
     def flush(self, fh: int) -> Coroutine[Any, Any, None]:

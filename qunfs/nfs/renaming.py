@@ -37,6 +37,7 @@ class _Move:
     parents: dict[int, int] = field(default_factory=dict)
     """Directories and their parents, as last seen on a way up."""
     before_replacing: Callable[[int], Awaitable[None]] | None = None
+    before_naming: Callable[[int], Awaitable[None]] | None = None
 
     def way_up(self, at: int) -> list[int]:
         """The directories between one and the root, as last seen."""
@@ -71,13 +72,16 @@ class RenameProcedures(Procedures):
         to_hint: nfs_fh3 | None = None,
         *,
         before_replacing: Callable[[nfs_fh3], Awaitable[None]] | None = None,
+        before_naming: Callable[[nfs_fh3], Awaitable[None]] | None = None,
     ) -> RENAME3res:
         """RENAME (RFC 1813, section 3.3.14); flags: 0, RENAME_NOREPLACE or RENAME_EXCHANGE.
 
         ``hint`` and ``to_hint``: the ids that the caller believes the names are bound to (``to_hint`` 0: to none).
-        ``before_replacing`` is called with each object that is about to take the name of another.
+        ``before_replacing`` is called with each object that is about to take the name of another, and then
+        ``before_naming`` with each that is about to get any new name.
         """
-        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_replacing=before_replacing)
+        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint)
+        move.before_replacing, move.before_naming = before_replacing, before_naming
         refused = _refuse(move)
         if refused is not None:
             return RENAME3res(refused)
@@ -95,10 +99,11 @@ class RenameProcedures(Procedures):
             if refusal is not None:
                 return await self._unless_done(cred, move.from_dir, refusal)
         assert move.moved is not None and move.replaced is not None  # noqa: PT018 - looked up
-        if move.replaced and move.before_replacing is not None and move.flags != RENAME_NOREPLACE:
-            await move.before_replacing(move.moved)
-            if move.flags == RENAME_EXCHANGE:
-                await move.before_replacing(move.replaced)
+        for obj in (move.moved, move.replaced) if move.replaced and move.flags == RENAME_EXCHANGE else (move.moved,):
+            if move.replaced and move.before_replacing is not None and move.flags != RENAME_NOREPLACE:
+                await move.before_replacing(obj)
+            if move.before_naming is not None:
+                await move.before_naming(obj)
         generation: int | None = None
         cycle = False
         climbs = move.climbs()

@@ -58,7 +58,6 @@ class FileData:
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         self._files = Files(contents, self._cache, gathering=gathering)
         self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
-        self.before_replacing: Final = self._layer.before_replacing
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
         self._written: dict[OpenFile, list[Range]] = {}
@@ -199,6 +198,18 @@ class FileData:
         if before != (file.size, file.changes):
             await self._make_stable(file)
         return wcc_data(None, file.known)
+
+    async def before_naming(self, obj: int) -> None:
+        """An object is about to get a new name.  Raises why some of its bytes are not stored."""
+        if (file := self._files.find(obj)) is not None and file.dirty and not file.removed:
+            with self._files.using(obj):
+                await self._make_stable(file)
+        self._files.losses.require_whole(obj)
+
+    async def before_replacing(self, obj: int) -> None:
+        """The same if it takes that from another."""
+        await self.before_naming(obj)  # first, since only that has clients send failed writes again
+        await self._layer.before_replacing(obj)
 
     async def report_idle(self) -> None:
         """Until cancelled: tell the replicas of writes that no COMMIT follows."""

@@ -20,6 +20,8 @@ from qunfs.vfs.moving import outlast_belief
 
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
+_REMOVED: Final = b".nfs"
+"""How the names begin that clients give to open files in place of removing them."""
 
 
 class stable_how(IntEnum):
@@ -117,7 +119,9 @@ class Updates:
     async def link(self, call: RpcCall) -> bytes:
         service, file, (handle, name) = self._once(call), read_handle(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
-        got = await service.link(grant.credentials, self._access.beside(grant, file), grant.obj, name)
+        obj = self._access.beside(grant, file)
+        await self._data.before_naming(obj)
+        got = await service.link(grant.credentials, obj, grant.obj, name)
         attributes = pack_post_op(self._data.shown(got.file_attributes), grant.fsid)
         return uint(got.status) + attributes + pack_wcc(got.linkdir_wcc, grant.fsid)
 
@@ -142,7 +146,13 @@ class Updates:
         grant = await self._grant(call, handle)
         to_dir = self._access.beside(grant, to_handle)
         got = await service.rename(
-            grant.credentials, grant.obj, name, to_dir, to_name, before_replacing=self._data.before_replacing
+            grant.credentials,
+            grant.obj,
+            name,
+            to_dir,
+            to_name,
+            before_replacing=self._data.before_replacing,
+            before_naming=None if to_name.startswith(_REMOVED) else self._data.before_naming,
         )
         self._data.lost_link(got.replaced_attributes)
         await outlast_belief(got)

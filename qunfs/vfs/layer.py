@@ -7,7 +7,7 @@ release then tell the attribute object in one SETATTR (docs/internals/file-layer
 import logging
 import math
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
@@ -302,6 +302,15 @@ class FileLayer:
                         note_append(file, halved)
                 return written
 
+    async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
+        """Await a write of mapped pages.  Their program may never hear that it has failed."""
+        try:
+            return await writing
+        except _FAILURES as error:
+            self._files.losses.note(file.object, error)
+            self._has_untold_loss = True
+            raise
+
     async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
         """Have a call change local contents by their descriptor.  It counts as a write, and must keep the size."""
 
@@ -420,6 +429,13 @@ class FileLayer:
             await self._contents.sync(file)
             await self._reports.report(file)
         self._contents.tell_loss(file)
+
+    async def before_naming(self, obj: int) -> None:
+        """An object is about to get a new name, which announces its bytes.  Raises why some are not stored."""
+        if (file := self._files.find(obj)) is not None and file.dirty:
+            with self._files.using(obj):
+                await self.report(file)
+        self._files.losses.require_whole(obj)
 
     async def before_replacing(self, obj: int) -> None:
         """A file is about to take the name of another.  A power cut must leave one of them, so it is synced first."""

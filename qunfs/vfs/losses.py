@@ -3,12 +3,11 @@
 Shells do not hear what close(2) says, and go on to put such a file in the place of a good one.  So it gets no new name.
 """
 
-import contextlib
 import errno
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from qunfs.base.recent import remember
@@ -42,15 +41,6 @@ class Losses:
         before = self._lost.get(obj)
         if ranges := joined([*ranges, *(before.ranges if before else ())]):
             remember(self._lost, obj, _Loss(_bare(error), ranges), FILES_MAX)
-
-    @contextlib.contextmanager
-    def watching(self, obj: int) -> Iterator[None]:
-        """Around something whose failure means that a disk has not taken bytes."""
-        try:
-            yield
-        except OSError as error:
-            self.note(obj, error)
-            raise
 
     def replaced(self, obj: int, start: int, end: float) -> None:
         """A range was written again, or cut off."""

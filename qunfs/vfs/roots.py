@@ -87,6 +87,8 @@ class Roots:
             was_dirty = file.dirty
             file.lose_contents()
             file.replicated = ReplicatedState(Draft(self._vault), has_lost_writes=was_dirty)
+            if was_dirty:
+                self._files.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
         return file.replicated
 
     def draft_of(self, file: OpenFile) -> Draft:

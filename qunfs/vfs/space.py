@@ -47,17 +47,19 @@ class Space:
         if self._weight + weight > share:
             self._weight = sum(other.draft.weight for other in self._files.all() if other.draft is not None)
         if self._weight + weight > share:
-            await self._commit_all(file)
+            await self._commit_all(file, within_appends=False)
             if not self._fits(size):
+                await self._commit_all(file, within_appends=True)
                 await self._gauge.ask_for_space()
             if not self._fits(size):
                 raise self._gauge.lack_of_space()
         self._weight += weight
 
-    async def _commit_all(self, file: OpenFile) -> None:
+    async def _commit_all(self, file: OpenFile, *, within_appends: bool) -> None:
         """Only that shows what drafts take: zeros and blocks that are there already take nothing."""
         for other in self._files.all():
-            if other.draft is not None and other.draft.held:
+            state = other.replicated
+            if state is not None and state.draft.held and within_appends == (state.halved is not None):
                 with contextlib.suppress(*(() if other is file else (StatusError, OSError))):  # its writer will hear
                     await self._commit(other)
 

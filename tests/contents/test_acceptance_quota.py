@@ -1,5 +1,6 @@
 """Shells on mounts whose quota runs out, while a block server lies."""
 
+import contextlib
 import errno
 import os
 import subprocess
@@ -63,3 +64,25 @@ def test_a_quota_fails_writes_everywhere_at_once_and_comes_back_by_itself(machin
     upkeep_run.look(machines.cluster, machines.name(1), "gc")
     eventually(lambda: saves(there))
     assert (here / "conf").read_text() == "new\n"
+
+
+def test_a_file_whose_commit_fails_gets_no_new_name():
+    skip_without_fuse()
+    with running(0) as machines:
+        here = machines.mount(0)
+        (here / "conf").write_text("precious")
+        with contextlib.ExitStack() as closing:
+            fd = closing.enter_context(opened(here / "tmp", os.O_WRONLY | os.O_CREAT))
+            with machines.without_block_servers():  # so that no commit comes before the quota
+                os.write(fd, os.urandom(12 * MIB))  # more than may be overdrawn
+                set_quota(machines.cluster.directory, machines.name(0), MIB)
+            with refused(errno.EDQUOT):
+                (here / "tmp").rename(here / "conf")
+            with refused(errno.EDQUOT):
+                closing.close()
+        eventually(lambda: (here / "tmp").stat().st_size == 0)
+        for give_name, name in ((os.rename, "conf"), (os.rename, "new"), (os.link, "new")):
+            with refused(errno.EDQUOT):
+                give_name(here / "tmp", here / name)
+        assert (here / "conf").read_text() == "precious"
+        (here / "tmp").unlink()

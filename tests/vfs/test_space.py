@@ -58,3 +58,11 @@ async def test_a_file_can_be_shortened_when_nothing_can_be_written(mount, blocks
     handle, blocks.is_full = await one.open(obj), True
     await one.io.truncate(handle.file, sattr3(size=300_000), ALICE)
     assert await mount().get(obj) == data[:300_000]
+
+
+async def test_little_space_does_not_cut_an_append_in_two(mount, blocks):
+    one, blocks.capacity = mount(), MIB
+    handle = await one.open(await one.create(), os.O_WRONLY | os.O_APPEND)
+    await one.io.write(handle, 0, b"half a ", halved=True)
+    await one.io.write(handle, 7, b"line")
+    assert blocks.sent == 0
