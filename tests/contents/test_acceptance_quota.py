@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import mmap
 import os
 import subprocess
 import time
@@ -86,3 +87,17 @@ def test_a_file_whose_commit_fails_gets_no_new_name():
                 give_name(here / "tmp", here / name)
         assert (here / "conf").read_text() == "precious"
         (here / "tmp").unlink()
+
+
+def test_a_file_whose_mapped_pages_are_refused_gets_no_new_name():
+    skip_without_fuse()
+    with running(0, amend=lambda made: set_quota(made.directory, made.clients[0].name, MIB)) as machines:
+        here = machines.mount(0)
+        (here / "conf").write_text("precious")
+        (here / "tmp").touch()
+        os.truncate(here / "tmp", 3 * MIB)
+        with contextlib.suppress(OSError), opened(here / "tmp") as fd, mmap.mmap(fd, 0) as pages:
+            pages[:] = os.urandom(3 * MIB)
+        with refused(errno.EDQUOT):
+            (here / "tmp").rename(here / "conf")
+        assert (here / "conf").read_text() == "precious"
