@@ -6,7 +6,7 @@ from pathlib import Path
 from qunfs.cluster import Cluster
 from qunfs.host.processes import followed
 from qunfs.nfsd.locks import monitor_list
-from qunfs.nfsd.locks.table import Quota
+from qunfs.nfsd.locks.owners import Quota
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import belonging, journal
 from qunfs.vfs.contents import ContentStore, FolderInUse

@@ -13,7 +13,8 @@ GROUPS: Final = ("client", "server", "contents", "bench")
 """Modules with several commands, which their ``app`` has."""
 COMMANDS: Final = (
     *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "top", "inspect", "trace"),
-    *("rebuild", "fsck", "compact", "dump", "load", "handover", "upkeep", "bundle", "deploy", "demo", "completion"),
+    *("locks", "rebuild", "fsck", "compact", "dump", "load", "handover", "upkeep", "bundle", "deploy", "demo"),
+    "completion",
     *GROUPS,
 )
 """Each is a module of this package; if it is no group, the command is a function of the same name in it."""

@@ -167,6 +167,7 @@ MOVED: Final = {
     "qunfs.old_names": "qunfs.compat.old_names",
     "qunfs.paths": "qunfs.base.paths",
     "qunfs.processes": "qunfs.host.processes",
+    "qunfs.nfsd.locks.table": "qunfs.compat.old_lock_table",
     "qunfs.protocol.acceptance": "qunfs.protocol.replica.acceptance",
     "qunfs.protocol.admission": "qunfs.protocol.replica.admission",
     "qunfs.protocol.answering": "qunfs.protocol.client.query_rule",

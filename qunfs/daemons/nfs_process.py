@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from qunfs.admin.clocks import ask_for_clocks
+from qunfs.admin.credentials import credentials_of
 from qunfs.admin.unsent import REFUSED
 from qunfs.base import garbage_collection
 from qunfs.blocks.client import BlockClient
@@ -41,6 +42,7 @@ from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.handles import load_key
 from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.locking import server_locks
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.overlaps import surprises
 from qunfs.nfsd.portmap import PORTMAP_PORT
@@ -94,6 +96,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
         await await_quorum(core, service, request.client, request.wait_seconds, Announcer(None))
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
+        client = request.cluster.client(request.client)
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
             async with (
@@ -101,12 +104,14 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 store.syncing.running(),
                 block_access(request.cluster, request.client) as (blocks, way),
                 replicating(way, request.contents) as replication,
+                server_locks(service, client.index, store) as locks,
             ):
                 await gathered.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
-                locks = LockManager(request.contents, Callbacks(request.host, PORTMAP_PORT), request.grace_seconds)
-                data = FileData(service, store, gathered, replication)
-                server = NfsServer(service, access, data, own, _bounds(), locks)
+                locks.data = FileData(locks.service, store, gathered, replication)
+                callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
+                manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
+                server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
                 await _serve(request, core, server, blocks)
 
 

@@ -17,7 +17,6 @@ from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.nfsd.access import require_any
-from qunfs.nfsd.arrival import NEVER_LATE, Arrival
 from qunfs.nfsd.bases import Bases, basis_of, begin_write, require_kept
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.turns import Turns
@@ -42,6 +41,12 @@ UNSTABLE_FILES_MAX: Final = 256
 _ATTRIBUTES_KEPT: Final = 4096
 
 Permit = Callable[[Credentials, fattr3], None]
+Check = Callable[[], None]
+"""Raises Late if a call must no longer choose what it changes."""
+
+
+def _pass() -> None:
+    """The check of a call that is never late."""
 
 
 class FileData:
@@ -65,7 +70,7 @@ class FileData:
         self._bases = Bases(self._change_verifier)
         self._setting = Turns()
         """New writes wait for a SETATTR, whose guard a stream of them would never let hold."""
-        self._failures = 0
+        self._failures = self._discards = 0
         self.verifier = os.urandom(VERIFIER_BYTES)
 
     def statvfs(self) -> os.statvfs_result:
@@ -92,7 +97,7 @@ class FileData:
             return data, self._now(handle.file)
 
     async def write(
-        self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, arrival: Arrival = NEVER_LATE
+        self, who: Credentials, obj: int, offset: int, data: bytes, stable: bool, require_wanted: Check = _pass
     ) -> tuple[bool, wcc_data]:
         """Change bytes; whether they have been made stable.  Raises Late too."""
         if offset + len(data) > FILE_BYTES_MAX:
@@ -100,17 +105,17 @@ class FileData:
 
         def permit(who: Credentials, attributes: fattr3) -> None:
             _require_writable(who, attributes)
-            arrival.require_recent()  # before an empty file is taken over
+            require_wanted()  # before an empty file is taken over
 
         for _ in range(ATTEMPTS):
             await self._setting.wait(obj)
             async with self._opened(who, obj, os.O_RDWR, permit) as handle:
-                arrival.require_recent()
+                require_wanted()
                 basis = basis_of(handle.file)
                 try:
                     return await self._write(handle, basis, offset, data, stable)
                 except StatusError as error:
-                    if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    if not _starts_over(error):
                         raise
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
@@ -118,10 +123,12 @@ class FileData:
         self, handle: Handle, basis: Basis | None, offset: int, data: bytes, stable: bool
     ) -> tuple[bool, wcc_data]:
         file = handle.file
-        before = file.known
+        before, discards = file.known, self._discards
 
         def begin() -> None:
             nonlocal before, stable
+            if discards != self._discards:
+                raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
             begin_write(file, basis)
             before = self._now(file)
             has_room = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
@@ -133,7 +140,8 @@ class FileData:
         try:
             await self._layer.write(handle, offset, data, begin)
         except EXPECTED as error:  # the client has told its program of success long ago
-            self._files.losses.note(file.object, error, [where])
+            if not _starts_over(error):
+                self._files.losses.note(file.object, error, [where])
             raise
         if data:
             self._files.losses.replaced(file.object, *where)
@@ -154,16 +162,16 @@ class FileData:
             return _wcc(before, before, self._now(handle.file))
 
     async def setattr(
-        self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, arrival: Arrival = NEVER_LATE
+        self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _pass
     ) -> wcc_data:
         """SETATTR of any object.  Raises Late too."""
         async with self._setting.taken(obj):
             with self._files.using(obj) as file:
                 for _ in range(ATTEMPTS):
                     try:
-                        wcc = await self._setattr(who, file, new, guard, arrival)
+                        wcc = await self._setattr(who, file, new, guard, require_wanted)
                     except StatusError as error:
-                        if error.status is not nfsstat3.NFS3ERR_NOT_SYNC or guard is not None:
+                        if not _starts_over(error) or guard is not None:
                             raise
                         continue
                     if new.atime is not None:
@@ -172,7 +180,7 @@ class FileData:
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _setattr(
-        self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None, arrival: Arrival
+        self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None, require_wanted: Check
     ) -> wcc_data:
         """Earlier writes are reported first, or they would overwrite its times later.
 
@@ -183,7 +191,7 @@ class FileData:
         if new.size is not None or (guard is None and is_file(file.object)):
             await self._layer.know(file, who)
             guard = file.known.ctime if guard is None else guard
-        arrival.require_recent()
+        require_wanted()
         if new.size is None:
             status, wcc = await self._service.setattr(who, file.object, new, guard)
             check(status)
@@ -221,14 +229,32 @@ class FileData:
         """Report all writes, as far as the replicas answer."""
         await self._report_until(trio.current_time())
 
+    async def settle(self, obj: int) -> None:
+        """Report a file's writes now."""
+        file = self._files.find(obj)
+        if file is not None and file.dirty:
+            await self._report(file)
+
+    async def discard(self) -> None:
+        """Drop all uncommitted writes to replicated contents, and have those under way start over."""
+        self._discards += 1
+        for file in self._files.all():
+            if file.users and file.dirty and file.replicated is not None:
+                with self._files.using(file.object):
+                    async with file.lock:
+                        self._bases.drop(file)
+
     async def _report_until(self, moment: float) -> None:
         for file in list(self._unstable):
             if file in self._unstable and self._unstable[file] <= moment:  # a call may have closed it meanwhile
-                try:
-                    with self._files.using(file.object):
-                        await self._make_stable(file)
-                except EXPECTED as error:
-                    status_of(error)  # for the log
+                await self._report(file)
+
+    async def _report(self, file: OpenFile) -> None:
+        try:
+            with self._files.using(file.object):
+                await self._make_stable(file)
+        except EXPECTED as error:
+            status_of(error)  # for the log
 
     @contextlib.asynccontextmanager
     async def _opened(self, who: Credentials, obj: int, flags: int, permit: Permit) -> AsyncIterator[Handle]:
@@ -283,6 +309,10 @@ def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:
     """A client keeps its cache if it had ``before``, so that is told only if nobody else has changed the file."""
     is_alone = (expected.size, expected.mtime, expected.ctime) == (after.size, after.mtime, after.ctime)
     return wcc_data(wcc_attr(before.size, before.mtime, before.ctime) if is_alone else None, after)
+
+
+def _starts_over(error: Exception) -> bool:
+    return isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_NOT_SYNC
 
 
 def _require_present(file: OpenFile) -> None:

@@ -4,11 +4,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
+from qunfs.nfsd.arrival import Late
 from qunfs.nfsd.duplicates import Duplicates
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.hints import Hints
+from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.nfs_queries import Queries
 from qunfs.nfsd.nfs_updates import Updates
 from qunfs.nfsd.records import DATA_BYTES_MAX
@@ -41,10 +44,10 @@ _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
 }
 
 
-def nfs_program(service: MetadataService, access: Access, data: FileData) -> Program:
+def nfs_program(service: MetadataService, access: Access, data: FileData, locks: LockManager | None = None) -> Program:
     """The procedures in the order of RFC 1813, each with what follows the status when it raises an error."""
     hints, once = Hints(), Duplicates().once
-    queries, updates = Queries(service, access, data, hints), Updates(service, access, data, hints)
+    queries, updates = Queries(service, access, data, hints, locks), Updates(service, access, data, hints, locks)
     table: list[tuple[Procedure, bytes]] = [
         (queries.getattr, b""),
         (partial(once, updates.setattr), _NO_WCC),
@@ -75,5 +78,7 @@ def nfs_program(service: MetadataService, access: Access, data: FileData) -> Pro
 async def _guarded(procedure: Procedure, failed: bytes, call: RpcCall) -> bytes:
     try:
         return await procedure(call)
+    except LockLost:  # the locker goes by users alone; a call that is sent again is judged by its address too
+        raise Late("a lock of that user was lost during a change") from None
     except EXPECTED as error:
         return uint(status_of(error)) + failed

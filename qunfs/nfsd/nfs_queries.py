@@ -7,6 +7,7 @@ from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOK
 from qunfs.nfsd.access import Access, Grant
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.hints import Hints
+from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
@@ -24,8 +25,10 @@ _DEPTH_MAX: Final = 2048
 class Queries:
     """Each method is the procedure of its name."""
 
-    def __init__(self, service: MetadataService, access: Access, data: FileData, hints: Hints) -> None:
-        self._service, self._access, self._data, self._hints = service, access, data, hints
+    def __init__(
+        self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
+    ) -> None:
+        self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
 
     def _post_op(self, grant: Grant, attributes: fattr3 | None) -> bytes:
         return pack_post_op(self._data.shown(attributes), grant.fsid)
@@ -81,6 +84,8 @@ class Queries:
         handle, offset, count = read_handle(call.arguments), call.arguments.hyper(), call.arguments.uint()
         grant = await self._access.grant(call, handle)
         data, attributes = await self._data.read(grant.credentials, grant.obj, offset, min(count, DATA_BYTES_MAX))
+        if self._locks is not None:
+            self._locks.admit_read(call.peer.address, grant.credentials.uid, grant.obj)
         eof = offset + len(data) >= attributes.size
         return self._result(grant, _OK, attributes, uints(len(data), eof)) + opaque(data)
 

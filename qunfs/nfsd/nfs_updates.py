@@ -1,15 +1,18 @@
 """The NFS procedures that change something (RFC 1813, section 3.3): arguments in, a result out."""
 
 from enum import IntEnum
+from functools import partial
 from typing import Final
 
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.arrival import Late
 from qunfs.nfsd.duplicates import tag_of
-from qunfs.nfsd.file_data import FileData
+from qunfs.nfsd.file_data import Check, FileData
 from qunfs.nfsd.hints import Hints
+from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.records import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
@@ -35,15 +38,34 @@ class stable_how(IntEnum):
 class Updates:
     """Each method is the procedure of its name."""
 
-    def __init__(self, service: MetadataService, access: Access, data: FileData, hints: Hints) -> None:
-        self._service, self._access, self._data, self._hints = service, access, data, hints
+    def __init__(
+        self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
+    ) -> None:
+        self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
+
+    def _check(self, call: RpcCall) -> Check:
+        """Whether a call that begins now is still wanted later.  If it is sent again, it is admitted anew."""
+        if self._locks is None:
+            return call.arrival.require_recent
+        lost = partial(self._locks.losses.at, call.peer.address)
+        at_first = lost()
+
+        def check() -> None:
+            call.arrival.require_recent()
+            if (now := lost()) and now != at_first:
+                raise Late("a lock of that client was lost during a change")
+
+        return check
 
     def _once(self, call: RpcCall) -> MetadataService:
         """The service for a call whose arguments have not been read yet."""
-        return self._service.with_receipt(tag_of(call), WALL.now(), call.arrival.require_recent)
+        return self._service.with_receipt(tag_of(call), WALL.now(), self._check(call))
 
     async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
-        return await self._access.grant(call, handle, to_change=True)
+        grant = await self._access.grant(call, handle, to_change=True)
+        if self._locks is not None:
+            await self._locks.admit_change(call.peer.address, grant.credentials.uid, grant.obj)
+        return grant
 
     # ---- attributes and contents
 
@@ -51,7 +73,7 @@ class Updates:
         handle, new = read_handle(call.arguments), read_sattr(call.arguments)
         guard = read_time(call.arguments) if call.arguments.boolean() else None
         grant = await self._grant(call, handle)
-        wcc = await self._data.setattr(grant.credentials, grant.obj, new, guard, call.arrival)
+        wcc = await self._data.setattr(grant.credentials, grant.obj, new, guard, self._check(call))
         return uint(_OK) + pack_wcc(wcc, grant.fsid)
 
     async def write(self, call: RpcCall) -> bytes:
@@ -63,7 +85,7 @@ class Updates:
         grant = await self._grant(call, handle)
         verifier = self._data.verifier  # from before, lest it vouch for a write that was lost meanwhile
         stable = how is not stable_how.UNSTABLE
-        stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, stable, call.arrival)
+        stable, wcc = await self._data.write(grant.credentials, grant.obj, offset, data, stable, self._check(call))
         committed = stable_how.FILE_SYNC if stable else stable_how.UNSTABLE
         return uint(_OK) + pack_wcc(wcc, grant.fsid) + uints(count, committed) + verifier
 
@@ -81,10 +103,10 @@ class Updates:
             new, verifier = NO_CHANGE, call.arguments.fixed(VERIFIER_BYTES)
         else:
             new, verifier = read_sattr(call.arguments), b""
-        grant = await self._grant(call, handle)
+        grant, check = await self._grant(call, handle), self._check(call)
         made = await service.create(grant.credentials, grant.obj, name, how, new._replace(size=None), verifier)
         if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
-            resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size), None, call.arrival)
+            resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size), None, check)
             made = made._replace(obj_attributes=resized.after)
         return self._made(grant, name, made)
 

@@ -55,7 +55,7 @@ class NfsServer:
         self._portmap_bounds = Bounds(connections=bounds.few, buffered_bytes=_PORTMAP_BYTES)
         self.mounts: Final = Mounts(service, access, own)
         self._lock_programs = LockPrograms(service, access, locks).programs if locks else []
-        self._programs = [nfs_program(service, access, data), self.mounts.program, *self._lock_programs]
+        self._programs = [nfs_program(service, access, data, locks), self.mounts.program, *self._lock_programs]
         self.dispatcher: Final = Dispatcher(self._programs)
         self.connections: Final = Connections(self.dispatcher, self._admits, bounds, self._users)
 
@@ -74,6 +74,8 @@ class NfsServer:
     async def advertise(self, host: str, port: int, as_portmapper: bool, *, task_status: trio.TaskStatus[None]) -> None:
         """Until cancelled: let clients find the programs, and take calls for locks over UDP too.  Raises LocalError."""
         entries = entries_of(self._programs, b"tcp", host, port) + entries_of(self._lock_programs, b"udp", host, port)
+        if self._locks:
+            self._locks.is_advertised = True
         with listen(host, port, socket.SOCK_DGRAM) as datagrams:
             async with trio.open_nursery() as nursery:
                 if as_portmapper:

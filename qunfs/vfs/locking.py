@@ -151,7 +151,7 @@ async def locking(service: MetadataService, client: int, store: ContentStore, la
     host, place = socket.gethostname(), place_of(store)
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
-        tasks = await nursery.start(_shielded_nursery)
+        tasks = await nursery.start(shielded_nursery)
         locks = FileLocks(service, client, place, f"{host}:{os.getpid()} {label}", tasks)
         try:
             yield locks
@@ -165,7 +165,7 @@ async def locking(service: MetadataService, client: int, store: ContentStore, la
         raise failure
 
 
-async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+async def shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
     """Its tasks outlast the front end's cancellation, after which they have claims to give back."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True

@@ -33,6 +33,7 @@ COMMANDS = [
         "top",
         "inspect",
         "trace",
+        "locks",
         "rebuild",
         "fsck",
         "compact",

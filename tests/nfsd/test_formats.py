@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 from qunfs.nfsd.handles import Handles, load_key
 from qunfs.nfsd.locks.monitor_list import MonitorList
-from qunfs.nfsd.locks.table import Host, Quota
+from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from tests.nfsd.caller import ok

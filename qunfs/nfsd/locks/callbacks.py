@@ -10,7 +10,8 @@ from typing import Final
 
 import trio
 
-from qunfs.nfsd.locks.table import Waiter
+from qunfs.nfsd.locks.holdings import Waiter
+from qunfs.nfsd.locks.owners import address_of
 from qunfs.nfsd.locks.wire import (
     NETOBJ_BYTES_MAX,
     NLM_PROGRAM,
@@ -48,7 +49,7 @@ class Callbacks:
 
         This is never repeated: a client that has taken the lock would refuse it the second time.
         """
-        address, is_sent = waiter.lock.owner.host.address, False
+        address, is_sent = address_of(waiter.lock), False
         if trio.current_time() < (self._silent_until.get(address) or -math.inf):
             return False
         try:
@@ -73,13 +74,14 @@ class Callbacks:
         except FAILURES as error:
             _warn(address, "the answer to a call", "lockd", error)
 
-    async def restarted(self, address: Address, state: int) -> bool:
+    async def restarted(self, address: Address, state: int, *, must_hear: bool = True) -> bool:
         """Ask for locks to be reclaimed; whether that was heard."""
         try:
             async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))
         except FAILURES as error:
-            _warn(address, "to reclaim its locks", "rpc.statd", error)
+            if must_hear:
+                _warn(address, "to reclaim its locks", "rpc.statd", error)
             return False
         return True
 

@@ -1,4 +1,4 @@
-"""The life of locks: offers to those who wait, reboots of clients, and the grace period after a restart."""
+"""The life of locks: offers to those who wait, losses, reboots of clients, and the grace period after a restart."""
 
 import contextlib
 import logging
@@ -11,18 +11,30 @@ from typing import Final
 
 import trio
 
+from qunfs.locks.locker import Locker
+from qunfs.locks.ranges import Lock
+from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.holdings import Holdings, Waiter
+from qunfs.nfsd.locks.losses import Losses
 from qunfs.nfsd.locks.monitor_list import MonitorList
+from qunfs.nfsd.locks.owners import Full, Host, Origin, Quota, address_of, owner_of
 from qunfs.nfsd.locks.shares import Shares
-from qunfs.nfsd.locks.table import Full, Host, LockTable, Origin, Quota, Waiter
 from qunfs.nfsd.locks.wire import nlm4_stats
 from qunfs.nfsd.rpc import Address, Peer
+from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.recent_cache import Recent
+from qunfs.vfs.errors import StatusError
 
 log = logging.getLogger("qunfs.nfs")
 
 SWEEP_S: Final = 10.0
 """How often hosts without locks leave the monitor list.  At each unlock, it would cost each lock a write."""
 NOTIFY_AGAIN_S: Final = 2.0
+RECLAIM_S: Final = 1.0
+"""How long a client takes to begin to reclaim, at most."""
+_TICK_S: Final = 1.0
+_MET_KEPT: Final = 16_384
 
 Job = Callable[[], Awaitable[None]]
 
@@ -47,6 +59,7 @@ class Request:
 
     host: Host
     state: int
+    reclaims: bool = False
     ended: set[Origin] = field(default_factory=set)
     """Of the origins that it may turn out to have, those that a reboot has ended meanwhile."""
 
@@ -55,10 +68,16 @@ class LockManager:
     """The locks of the server that has a contents folder."""
 
     def __init__(
-        self, folder: Path, callbacks: Callbacks, grace_s: float, bounds: LockBounds = DEFAULT_LOCK_BOUNDS
+        self,
+        locker: Locker,
+        who: Credentials,
+        folder: Path,
+        callbacks: Callbacks,
+        grace_s: float,
+        bounds: LockBounds = DEFAULT_LOCK_BOUNDS,
     ) -> None:
-        """Raises LocalError."""
-        self._callbacks, self._grace_s = callbacks, grace_s
+        """``who``: a user for whom this server may act.  Raises LocalError."""
+        self._locker, self._callbacks, self._grace_s = locker, callbacks, grace_s
         self._monitored = MonitorList(folder, Quota("host names", *bounds.hosts))
         self._may_reclaim = self._monitored.hosts
         self._seen_lately: set[Host] = set()
@@ -66,12 +85,21 @@ class LockManager:
         self._calling = Quota("callbacks", *bounds.callbacks)
         self._later, self._jobs = trio.open_memory_channel[Job](math.inf)  # each is started at once
         self.state: Final = self._monitored.state
-        self.table: Final = LockTable(
+        self.is_advertised = False
+        """Whether clients can find a lock manager at this address."""
+        self._met: Recent[Address, trio.Event] = Recent(_MET_KEPT)
+        self._in_doubt = {host.address for host in self._may_reclaim}
+        self.losses: Final = Losses(Quota("lost locks", *bounds.locks))
+        self.table: Final = Holdings(
+            locker,
             lambda waiter: self._later.send_nowait(partial(self._offer, waiter)),
+            self.lost,
             Quota("locks", *bounds.locks),
             Quota("waiting locks", *bounds.waiters),
         )
         self.shares: Final = Shares(Quota("share reservations", *bounds.shares))
+        if self.in_grace:
+            locker.begin_grace(who)
 
     @property
     def in_grace(self) -> bool:
@@ -88,9 +116,9 @@ class LockManager:
             self._sweep(self._may_reclaim)
 
     @contextlib.contextmanager
-    def request(self, host: Host, state: int = 0) -> Iterator[Request]:
+    def request(self, host: Host, state: int = 0, reclaims: bool = False) -> Iterator[Request]:
         """A client that hangs for want of replicas may well be rebooted, and would never unlock what it gets then."""
-        self._requests.add(request := Request(host, state))
+        self._requests.add(request := Request(host, state, reclaims))
         try:
             yield request
         finally:
@@ -108,13 +136,56 @@ class LockManager:
             return nlm4_stats.DENIED_GRACE_PERIOD
         if reclaims and host not in self._seen_lately:
             log.info("%s reclaims its locks", host.address)
-        self._monitored.add(host)
+        if not self._has_losses(host):
+            self._monitored.add(host)
         self._seen_lately.add(host)
         return nlm4_stats.GRANTED
 
+    def lost(self, locks: list[Lock]) -> None:
+        """Fence their holders.  These leave the monitor list, or the next server might let them reclaim."""
+        for address, uid in {(address_of(lock), lock.uid) for lock in locks}:
+            log.warning("user %d at %s has lost a lock: its changes fail until it unlocks or reboots", uid, address)
+        for lock in locks:
+            self.losses.add(lock)
+        if listed := self._monitored.hosts & {owner_of(lock).host for lock in locks}:
+            self._write(self._monitored.hosts - listed)
+
+    def _has_losses(self, host: Host) -> bool:
+        return any(owner_of(lock).host == host for lock in self.losses.at(host.address))
+
+    async def admit_change(self, address: Address, uid: int, obj: int) -> None:
+        """Raise StatusError if a user may be relying on a lock that is gone."""
+        if address in self._in_doubt:  # no client says when it has reclaimed everything
+            raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+        if self.is_advertised:
+            await self._meet(address)
+        await self._locker.admit(uid, obj)
+        if any(lock.uid == uid for lock in self.losses.at(address)):
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    def admit_read(self, address: Address, uid: int, obj: int) -> None:
+        """Raise StatusError if a user has lost a lock on the file."""
+        if any((lock.uid, lock.obj) == (uid, obj) for lock in self.losses.at(address)):
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    async def _meet(self, address: Address) -> None:
+        """A newcomer may have locks from another server that had this address.  Only a reclaim shows those."""
+        met = self._met.get(address)
+        if met is None:
+            self._met.put(address, met := trio.Event())
+            self._later.send_nowait(partial(self._ask_for_locks, address, met))
+        if not met.is_set():
+            await met.wait()
+
+    async def _ask_for_locks(self, address: Address, met: trio.Event) -> None:
+        with trio.move_on_after(2 * RECLAIM_S):
+            if await self._call(address, partial(self._callbacks.restarted, address, self.state, must_hear=False)):
+                await trio.sleep(RECLAIM_S)
+        met.set()
+
     def rebooted(self, peer: Peer, name: bytes, state: int | None) -> None:
         """End what a host has locked, except since the boot with this number: the news may be late, or repeated."""
-        known = self._monitored.hosts | {request.host for request in self._requests}
+        known = self._monitored.hosts | self.losses.hosts() | {request.host for request in self._requests}
         hosts = {host for host in known if host.address == peer.address and _is_named(host, name)}
 
         def doomed(host: Host, origin: Origin) -> bool:
@@ -123,7 +194,7 @@ class LockManager:
         for request in self._requests:
             origins = (Origin(request.state, secure) for secure in (False, True))
             request.ended.update(origin for origin in origins if doomed(request.host, origin))
-        if hosts and self.table.free(doomed) + self.shares.free(doomed):
+        if hosts and self.table.free(doomed) + self.shares.free(doomed) + self.losses.free(doomed):
             log.info("%s has rebooted: its locks are free", peer.address)
 
     def send_result(self, address: Address, procedure: int, result: bytes) -> None:
@@ -135,7 +206,8 @@ class LockManager:
         self._later.send_nowait(send)
 
     async def _offer(self, waiter: Waiter) -> None:
-        if await self._call(waiter.lock.owner.host.address, partial(self._callbacks.granted, waiter)):
+        await waiter.request.wait(math.inf)
+        if waiter.is_offered and await self._call(address_of(waiter.lock), partial(self._callbacks.granted, waiter)):
             self.table.accept(waiter)
         else:
             self.table.withdraw(waiter)
@@ -163,16 +235,26 @@ class LockManager:
     async def _grace(self, admits: Callable[[Address], bool]) -> None:
         """It runs its full length, since no client says when it has reclaimed everything."""
         log.info("clients had locks: for %g s they may reclaim them, and new locks wait", self._grace_s)
-        self._write(self._may_reclaim)  # the next start needs another state number than this one
+        self._write(self._monitored.hosts)  # the next start needs another state number than this one
         async with trio.open_nursery() as nursery:
             for address in filter(admits, {host.address for host in self._may_reclaim}):
                 nursery.start_soon(self._notify, address)
-            await trio.sleep(self._grace_s)
+            await self._sit_out_grace()
             nursery.cancel_scope.cancel()
         for address in {host.address for host in self._may_reclaim - self._seen_lately}:
             log.warning("%s has reclaimed nothing: if programs there had locks, restart them", address)
         log.info("the grace period is over")
-        self._may_reclaim = frozenset()
+        self._may_reclaim, self._in_doubt = frozenset(), set()
+        self._locker.end_grace()
+
+    async def _sit_out_grace(self) -> None:
+        """Time in which a reclaim waits for the replicas does not count: a client sends one after the other."""
+        left_s = self._grace_s
+        while left_s > 0:
+            under_way = {request for request in self._requests if request.reclaims}
+            await trio.sleep(tick_s := min(left_s, _TICK_S))
+            if not under_way & self._requests:
+                left_s -= tick_s
 
     async def _notify(self, address: Address) -> None:
         while True:
@@ -182,7 +264,8 @@ class LockManager:
 
     def _sweep(self, spared: frozenset[Host]) -> None:
         locks = [*self.table.held(), *(waiter.lock for waiter in self.table.waiting())]
-        hosts = spared | {lock.owner.host for lock in locks} | self.shares.hosts()
+        spared |= {request.host for request in self._requests} & self._monitored.hosts
+        hosts = (spared | {owner_of(lock).host for lock in locks} | self.shares.hosts()) - self.losses.hosts()
         if hosts != self._monitored.hosts:
             self._write(hosts)
 

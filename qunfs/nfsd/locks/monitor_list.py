@@ -8,7 +8,7 @@ from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import replace
-from qunfs.nfsd.locks.table import Host, Quota
+from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.protocol.model.errors import LocalError
 
 FILE_NAME: Final = "lock-clients.json"

@@ -6,19 +6,22 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
+from qunfs.locks.errors import Deadlock, NoLocks
+from qunfs.locks.ranges import Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.nfsd.access import Access, Grant, require_any
 from qunfs.nfsd.locks import wire
 from qunfs.nfsd.locks.manager import LockManager, Request
+from qunfs.nfsd.locks.owners import Full, Origin, Owner
 from qunfs.nfsd.locks.shares import READING, WRITING, Share
-from qunfs.nfsd.locks.table import Full, Origin, Owner
 from qunfs.nfsd.locks.wire import nlm4_proc, nlm4_stats
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.turns import Turns
 from qunfs.nfsd.xdr import opaque, uint, uints
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
+from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError, check
 
 log = logging.getLogger("qunfs.nfs")
@@ -62,24 +65,43 @@ class LockPrograms:
         grant = await self._permitted(call, asked.file, to_write=False)
         if self._manager.in_grace:
             return uint(nlm4_stats.DENIED_GRACE_PERIOD)
-        obstacle = self._table.obstacle(asked.on(grant.obj, exclusive))
+        obstacle = await self._table.obstacle(asked.on(grant.obj, exclusive), grant.credentials)
         return uint(nlm4_stats.DENIED) + wire.holder(obstacle) if obstacle else uint(nlm4_stats.GRANTED)
 
     async def _lock(self, call: RpcCall) -> bytes:
         blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
         reclaims, state = call.arguments.boolean(), call.arguments.uint()
-        async with self._request(asked.owner, state) as request:
+        call.arrival.require_recent()  # a client that has moved on would never unlock it
+        async with self._request(asked.owner, state, reclaims) as request:
             grant = await self._permitted(call, asked.file, to_write=exclusive, reclaims=reclaims)
-            wanted = asked.on(grant.obj, exclusive)._replace(origin=Origin(state, grant.export.secure))
-            status = self._manager.admit(request, wanted.origin, reclaims)
-            if status is not nlm4_stats.GRANTED or self._table.lock(wanted):
-                return uint(status)
+            origin, who = Origin(state, grant.export.secure), grant.credentials
+            wanted = asked.on(grant.obj, exclusive, origin)
+            if reclaims and self._table.has(wanted):
+                return uint(nlm4_stats.GRANTED)
             if reclaims:
-                log.warning("%s has lost a lock: another client has reclaimed it first", call.peer.address)
-            if not blocks or reclaims or call.procedure == nlm4_proc.NM_LOCK:
-                return uint(nlm4_stats.DENIED)
-            self._table.wait(wanted, _CALLBACK_COOKIE + uint(exclusive) + asked.encoded())
-            return uint(nlm4_stats.BLOCKED)
+                return uint(await self._reclaim(request, origin, wanted, who))
+            status = self._manager.admit(request, origin, reclaims)
+            if status is not nlm4_stats.GRANTED:
+                return uint(status)
+            if not blocks or call.procedure == nlm4_proc.NM_LOCK:
+                return uint(status if await self._table.lock(wanted, who) else nlm4_stats.DENIED)
+            wording = _CALLBACK_COOKIE + uint(exclusive) + asked.encoded()
+            return uint(status if await self._table.lock_or_wait(wanted, who, wording) else nlm4_stats.BLOCKED)
+
+    async def _reclaim(self, request: Request, origin: Origin, wanted: Lock, who: Credentials) -> nlm4_stats:
+        """A client that is refused goes on as if it had the lock."""
+        address = request.host.address
+        try:
+            status = self._manager.admit(request, origin, reclaims=True)
+            if status is nlm4_stats.GRANTED and await self._table.lock(wanted, who, reclaim=True):
+                return status
+        except (Full, OSError) as error:
+            log.warning("%s cannot reclaim a lock: %s", address, error)
+        if origin in request.ended:
+            return nlm4_stats.DENIED_GRACE_PERIOD
+        self._manager.losses.quota.require(address)
+        self._manager.lost([wanted._replace(uid=who.uid)])
+        return nlm4_stats.DENIED
 
     async def _cancel(self, call: RpcCall) -> bytes:
         _blocks, exclusive, asked = call.arguments.boolean(), call.arguments.boolean(), wire.read_lock(call)
@@ -96,7 +118,9 @@ class LockPrograms:
         asked = wire.read_lock(call)
         async with self._turns.taken(asked.owner):
             grant = await self._access.grant(call, asked.file)
-            self._table.unlock(asked.on(grant.obj, exclusive=False))
+            gap = asked.on(grant.obj, exclusive=False)
+            self._table.unlock(gap)
+            self._manager.losses.unlock(gap)
             return uint(nlm4_stats.GRANTED)
 
     async def _message(self, number: int, procedure: Procedure, call: RpcCall) -> bytes:
@@ -135,7 +159,7 @@ class LockPrograms:
     async def _permitted(self, call: RpcCall, handle: bytes, *, to_write: bool, reclaims: bool = False) -> Grant:
         """Whoever could have the file open may lock it."""
         grant = await self._access.grant(call, handle, to_change=to_write)
-        if reclaims:  # it was permitted once, and the grace period may be over before the replicas answer
+        if reclaims:  # it was permitted once
             return grant
         got = await self._service.getattr(grant.credentials, grant.obj)
         check(got.status)
@@ -146,8 +170,8 @@ class LockPrograms:
         return grant
 
     @contextlib.asynccontextmanager
-    async def _request(self, owner: Owner, state: int = 0) -> AsyncIterator[Request]:
-        with self._manager.request(owner.host, state) as request:
+    async def _request(self, owner: Owner, state: int = 0, reclaims: bool = False) -> AsyncIterator[Request]:
+        with self._manager.request(owner.host, state, reclaims) as request:
             async with self._turns.taken(owner):
                 yield request
 
@@ -157,7 +181,9 @@ async def _answer(procedure: Procedure, call: RpcCall, tail: bytes = b"") -> byt
     cookie = call.arguments.opaque(wire.NETOBJ_BYTES_MAX)
     try:
         result = await procedure(call)
-    except Full as error:
+    except Deadlock:
+        result = uint(nlm4_stats.DEADLCK)
+    except (Full, NoLocks) as error:
         log.warning("%s is refused a lock: %s", call.peer.address, error)
         result = uint(nlm4_stats.DENIED_NOLOCKS)
     except EXPECTED as error:

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.locks.table import Doomed, Host, Origin, Owner, Quota
+from qunfs.nfsd.locks.owners import Doomed, Host, Origin, Owner, Quota
 
 READING: Final = 1
 WRITING: Final = 2

@@ -3,7 +3,8 @@
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.locks.table import END, Host, Lock, Owner
+from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.nfsd.locks.owners import Host, Origin, Owner
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.xdr import hyper, opaque, uints
 
@@ -17,6 +18,8 @@ SM_NOTIFY: Final = 6
 NETOBJ_BYTES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 255
 """As in AUTH_SYS and DNS."""
+
+_SVIDS: Final = 1 << 32
 
 AS_MESSAGE: Final = 5
 AS_RESULT: Final = 10
@@ -45,6 +48,7 @@ class nlm4_stats(IntEnum):
     DENIED_NOLOCKS = 2
     BLOCKED = 3
     DENIED_GRACE_PERIOD = 4
+    DEADLCK = 5
     ROFS = 6
     STALE_FH = 7
     FAILED = 9
@@ -58,9 +62,13 @@ class nlm4_lock(NamedTuple):
     offset: int
     length: int
 
-    def on(self, obj: int, exclusive: bool) -> Lock:
+    def on(self, obj: int, exclusive: bool, origin: Origin | None = None) -> Lock:
+        """Clients send flock(2) as a lock of the whole file, so such a one counts as both kinds."""
+        start, (host, svid, _) = min(self.offset, END - 1), self.owner
         end = min(self.offset + self.length, END) if self.length else END
-        return Lock(obj, self.owner, self.offset, end, exclusive)
+        kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
+        where = str(host.address).encode() + b" " + host.name
+        return Lock(obj, self.owner, start, end, exclusive, kind, svid, origin, where)
 
     def encoded(self) -> bytes:
         names = opaque(self.owner.host.name) + opaque(self.file) + opaque(self.owner.handle)
@@ -82,4 +90,4 @@ def read_lock(call: RpcCall) -> nlm4_lock:
 def holder(lock: Lock) -> bytes:
     """An nlm4_holder.  The owner's handle is left empty: it is nobody else's business."""
     length = 0 if lock.end == END else lock.end - lock.start
-    return uints(lock.exclusive, lock.owner.svid) + opaque(b"") + hyper(lock.start) + hyper(length)
+    return uints(lock.exclusive, lock.pid % _SVIDS) + opaque(b"") + hyper(lock.start) + hyper(length)

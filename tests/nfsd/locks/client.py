@@ -9,7 +9,7 @@ import trio
 from qunfs.nfsd.xdr import Reader, opaque, uints
 
 PORTMAP, NFS, MOUNT, NLM, NSM = (100000, 2), (100003, 3), (100005, 3), (100021, 4), (100024, 1)
-GRANTED, DENIED, NOLOCKS, BLOCKED, GRACE, _, ROFS, STALE, _, FAILED = range(10)
+GRANTED, DENIED, NOLOCKS, BLOCKED, GRACE, DEADLCK, ROFS, STALE, _, FAILED = range(10)
 COOKIE = opaque(b"crumb")
 PATIENCE_S = 120
 

@@ -14,6 +14,7 @@ from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.exports import Exports, parse_line
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.locking import server_locks
 from qunfs.nfsd.locks.manager import LockBounds, LockManager
 from qunfs.nfsd.rpc import Dispatcher, Program, RpcCall
 from qunfs.nfsd.server import NfsServer, listen
@@ -82,12 +83,14 @@ class Site:
     async def serving(self, grace_s: float = math.inf, **bounds: tuple[int, int]):
         """One life of the server; gives the clients ann and bob."""
         with contextlib.closing(ContentStore(self.folder)) as store, listen("127.0.0.1", 0) as listener:
-            callbacks, service = Callbacks("127.0.0.1", self._portmap_port), self.house.service
-            self.locks = LockManager(self.folder, callbacks, grace_s, LockBounds(**bounds))
-            self.server = NfsServer(service, self.access, FileData(service, store), ROOT_USER, locks=self.locks)
-            async with _running(partial(self.server.serve, listener)):
-                ann = Client(listener.getsockname()[1], self.handle())
-                yield ann, replace(ann, address="127.0.21.3", name=b"bob")
+            callbacks = Callbacks("127.0.0.1", self._portmap_port)
+            async with server_locks(self.house.service, self.house.core.client, store) as locks:
+                self.service, locks.data = locks.service, FileData(locks.service, store)
+                self.locks = LockManager(locks.locker, ROOT_USER, self.folder, callbacks, grace_s, LockBounds(**bounds))
+                self.server = NfsServer(locks.service, self.access, locks.data, ROOT_USER, locks=self.locks)
+                async with _running(partial(self.server.serve, listener)):
+                    ann = Client(listener.getsockname()[1], self.handle())
+                    yield ann, replace(ann, address="127.0.21.3", name=b"bob")
 
 
 @contextlib.asynccontextmanager

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 
 from qunfs.nfsd.locks.monitor_list import FILE_NAME, MonitorList
-from qunfs.nfsd.locks.table import Host, Quota
+from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
@@ -71,8 +71,8 @@ async def test_a_reclaim_needs_the_export_and_one_that_loses_is_logged(site, cap
         assert await ann.lock(0, 1) == await bob.lock(1, 1) == GRANTED
     async with site.serving() as (ann, bob):
         for export, status in ((b"/ro", ROFS), (b"/secure", FAILED), (b"/far", FAILED), (b"/", GRANTED)):
-            assert await replace(ann, file=site.handle(export)).lock(reclaim=True) == status
-        assert await bob.lock(1, 1, reclaim=True) == DENIED
+            assert await replace(ann, file=site.handle(export)).lock(0, 1, reclaim=True) == status
+        assert await bob.lock(0, 1, reclaim=True) == DENIED
     assert f"{bob.address} has lost a lock" in caplog.text
 
 

@@ -1,4 +1,4 @@
-"""The lock table against a model that keeps each byte by itself."""
+"""A release's lock table, against a model that keeps each byte by itself."""
 
 import random
 from ipaddress import ip_address

@@ -1,68 +1,19 @@
-"""Who holds which bytes, and who waits for them.  No I/O and no time.
+"""The table in which a release's NFS server kept its locks to itself.  Nothing in this project uses it.
 
 A request that waits is *offered* once nothing is in its way.  An offer keeps others out like a lock, but changes its
 owner's locks only when the client accepts it.  So a client that no longer wants it keeps exactly what it had.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from qunfs.nfsd.rpc import Address
+from qunfs.nfsd.locks.owners import Doomed, Full, Host, Origin, Owner, Quota
+
+__all__ = ["END", "Doomed", "Full", "Host", "Lock", "LockTable", "Origin", "Owner", "Quota", "Waiter"]
 
 END: Final = 1 << 64
 """Of a lock that reaches as far as its file may ever grow."""
-
-
-class Full(Exception):
-    """A bound is reached; the text names it."""
-
-
-class Quota:
-    """Counts things of one kind, for each address and in all."""
-
-    def __init__(self, what: str, of_address: int, in_all: int) -> None:
-        self._what, self._of_address, self._in_all = what, of_address, in_all
-        self._used: Counter[Address] = Counter()
-        self._total = 0
-
-    def require(self, address: Address, more: int = 1) -> None:
-        """Raises Full unless there is room for so many more."""
-        if more > 0 and self._used[address] + more > self._of_address:
-            raise Full(f"an address may have {self._of_address} {self._what}")
-        if more > 0 and self._total + more > self._in_all:
-            raise Full(f"all clients together may have {self._in_all} {self._what}")
-
-    def count(self, address: Address, change: int) -> None:
-        self._total += change
-        self._used[address] += change
-        if not self._used[address]:
-            del self._used[address]
-
-
-class Host(NamedTuple):
-    """A client machine.  The name is its own claim, and only tells apart those behind one address."""
-
-    address: Address
-    name: bytes
-
-
-class Owner(NamedTuple):
-    """A process or an open file."""
-
-    host: Host
-    svid: int
-    handle: bytes
-
-
-class Origin(NamedTuple):
-    """What decides whether news of a reboot ends a lock."""
-
-    state: int = 0
-    """The number of the client's boot; 0 if it has not told."""
-    secure: bool = False
-    """Whether the export demands a privileged port."""
 
 
 class Lock(NamedTuple):
@@ -90,9 +41,6 @@ class Waiter:
     wording: bytes
     """How the client has put it, and will recognise it."""
     is_offered: bool = False
-
-
-Doomed = Callable[[Host, Origin], bool]
 
 
 class LockTable:

@@ -1,0 +1,129 @@
+"""Listing locks and their waiters, and breaking locks.  There is no index, so all files are read."""
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+import trio
+
+from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.ranges import END, Kind, Span
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
+
+ANSWER_S: Final = 3.0
+"""How long a holder may take to say what it holds."""
+_LOOK_AGAIN_S: Final = 0.1
+_PAGE_BYTES: Final = 256 * 1024
+_FILES_TOGETHER: Final = 256
+_AT_ONCE: Final = 16
+
+Row = dict[str, Any]
+
+
+class Locks:
+    """``clients``: their names by number.  Methods raise LocalError."""
+
+    def __init__(
+        self, service: MetadataService, claims: Claims, clients: Mapping[int, str], on_progress: Callable[[str], None]
+    ) -> None:
+        self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
+        self._files = 0
+        self._claimed: dict[int, bytes] = {}
+        """With one of its paths."""
+
+    async def below(self, path: bytes) -> list[Row]:
+        """The locks and waiters of a file, or of all files in a tree."""
+        obj, path = await self._resolve(path)
+        if not is_directory(obj):
+            self._claimed[obj] = path
+        directories = [(obj, path)] if is_directory(obj) else []
+        while directories:
+            async with trio.open_nursery() as nursery:
+                for _ in range(min(_AT_ONCE, len(directories))):
+                    nursery.start_soon(self._scan, *directories.pop(), directories)
+        rows: list[Row] = []
+        limit = trio.CapacityLimiter(_FILES_TOGETHER)
+
+        async def add(obj: int, path: bytes) -> None:
+            async with limit:
+                rows.extend(self._rows(obj, path, await self._asked(obj)))
+
+        async with trio.open_nursery() as nursery:
+            for claimed in self._claimed.items():
+                nursery.start_soon(add, *claimed)
+        return sorted(rows, key=lambda row: (row["path"], row["state"], row["start"], row["holder"], row["pid"] or 0))
+
+    async def break_all(self, path: bytes) -> list[Row]:
+        """Take a file's locks from their holders; which those were."""
+        obj, path = await self._resolve(path)
+        if is_directory(obj):
+            raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
+        holders = [(claim, answers) for claim, answers in await self._asked(obj) if claim.held]
+        for claim, _ in holders:
+            await self._claims.revoke(obj, claim, SUPERUSER)
+        return [row for row in self._rows(obj, path, holders) if row["state"] != "waiting"]
+
+    async def _resolve(self, path: bytes) -> tuple[int, bytes]:
+        obj, names = ROOT, [name for name in path.split(b"/") if name]
+        for name in names:
+            found = await self._service.lookup(SUPERUSER, obj, name)
+            if found.status is not nfsstat3.NFS3_OK:
+                raise LocalError(f"there is no {os.fsdecode(path)}: give a path from the root of the file system")
+            obj = found.object
+        return obj, b"".join(b"/" + name for name in names)
+
+    async def _scan(self, directory: int, path: bytes, directories: list[tuple[int, bytes]]) -> None:
+        cookie = 0
+        while True:
+            page = await self._service.readdir(SUPERUSER, directory, cookie, COOKIE_VERIFIER, _PAGE_BYTES)
+            named = [(one, path + b"/" + one.name) for one in page.entries if one.name not in (b".", b"..")]
+            directories += [(one.fileid, where) for one, where in named if one.type is ftype3.NF3DIR]
+            files = [(one.fileid, where) for one, where in named if one.type is ftype3.NF3REG]
+            for start in range(0, len(files), _FILES_TOGETHER):
+                some = files[start : start + _FILES_TOGETHER]
+                views = await self._claims.look_at([obj for obj, _ in some], SUPERUSER)
+                self._claimed.update(file for file, view in zip(some, views, strict=True) if view.claims)
+                self._files += len(some)
+                self._on_progress(f"{self._files:,} files read")
+            if page.eof or not page.entries:
+                return
+            cookie = page.entries[-1].cookie
+
+    async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
+        """A file's claims, and whether their holders answer.  Until then a claim may be larger than its locks."""
+        (view,) = await self._claims.look_at([obj], SUPERUSER)
+        numbers = {claim.name: await self._claims.ask(obj, claim, SUPERUSER) for claim in view.claims}
+        deadline = trio.current_time() + ANSWER_S
+        while True:
+            (view,) = await self._claims.look_at([obj], SUPERUSER)
+            claims = [(claim, claim.answered >= numbers.get(claim.name, 0)) for claim in view.claims]
+            if all(answers and claim.is_exact for claim, answers in claims) or trio.current_time() >= deadline:
+                return claims
+            await trio.sleep(_LOOK_AGAIN_S)
+
+    def _rows(self, obj: int, path: bytes, claims: list[tuple[Claim, bool]]) -> Iterator[Row]:
+        for claim, answers in claims:
+            held = [("held" if claim.is_exact else "claimed", span) for span in claim.held]
+            for state, span in held + [("waiting", span) for span in (*claim.wanted, *claim.queued)]:
+                yield {
+                    "path": os.fsdecode(path),
+                    "inode": obj,
+                    "state": state,
+                    "kind": _kind(span),
+                    "exclusive": span.exclusive,
+                    "start": span.start,
+                    "end": None if span.end == END else span.end,
+                    "pid": span.pid or None,
+                    "nfs_client": span.host.decode(errors="replace") or None,
+                    "client": self._clients.get(claim.client),
+                    "holder": claim.label,
+                    "answers": answers,
+                }
+
+
+def _kind(span: Span) -> str:
+    return {Kind.RECORD: "fcntl", Kind.FLOCK: "flock"}.get(Kind(span.kind), "both")

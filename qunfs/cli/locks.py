@@ -1,0 +1,80 @@
+"""``qunfs locks``: who holds locks and who waits for them."""
+
+import json
+import os
+from typing import Annotated, Any, Final
+
+import typer
+
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
+from qunfs.cli.progress import finished, working
+from qunfs.cli.screen import columns, tell, wrapped
+
+_HEADS: Final = ("state", "kind", "bytes", "pid", "NFS client")
+
+
+def locks(
+    directory: ClusterDirectory,
+    path: Annotated[str, typer.Argument(metavar="[/PATH]", help="A file or a directory, from the root.")] = "/",
+    breaks: Annotated[bool, typer.Option("--break", help="Take all locks on this file from their holders.")] = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """List who holds locks and who waits, or break locks.
+
+    It reads every file below PATH, and asks the mounts and NFS servers that have locked one.  Where a lock is broken,
+    the changes of its user fail with EIO until the program unlocks or ends.
+
+    \b
+    Example:
+      qunfs locks c
+      qunfs locks c /shop/orders.db --break
+
+    Exit codes: 0 done, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.locks import Locks
+    from qunfs.admin.superuser import run_as
+    from qunfs.driver.client import QuClient
+    from qunfs.locks.claims import Claims
+    from qunfs.nfs.service import MetadataService
+
+    loaded = cluster.load(directory)
+    principal = superuser_of(loaded, client, changes=True)
+    names = {one.index: one.name for one in loaded.clients}
+
+    async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
+        found = Locks(service, Claims(core, principal.index), names, show)
+        return await (found.break_all if breaks else found.below)(os.fsencode(path))
+
+    with working(1) as show:
+        rows = finished(run_as(loaded, principal.name, wait, show, work))
+    if as_json:
+        print(json.dumps({"broken" if breaks else "locks": rows}, indent=2))
+    else:
+        _tell(rows, breaks)
+
+
+def _tell(rows: list[dict[str, Any]], are_broken: bool) -> None:
+    if not rows:
+        tell("nothing is locked")
+    for path in dict.fromkeys(row["path"] for row in rows):
+        tell(path)
+        for holder in dict.fromkeys(_holder(row) for row in rows if row["path"] == path):
+            cells = [_cells(row, are_broken) for row in rows if (row["path"], _holder(row)) == (path, holder)]
+            print(*wrapped(holder, "  "), sep="\n")
+            print(*("    " + line for line in columns(_HEADS, cells, texts=len(_HEADS), needed=len(_HEADS))), sep="\n")
+    if not are_broken and not all(row["answers"] for row in rows):
+        tell("a holder that does not answer loses its locks 20 s after a program asks for one; or use --break")
+
+
+def _holder(row: dict[str, Any]) -> str:
+    return f"{row['holder']} ({row['client'] or 'a removed client'}){'' if row['answers'] else ': does not answer'}"
+
+
+def _cells(row: dict[str, Any], is_broken: bool) -> tuple[object, ...]:
+    last = "end" if row["end"] is None else row["end"] - 1
+    kind = f"{row['kind']} {'write' if row['exclusive'] else 'read'}"
+    return "broken" if is_broken else row["state"], kind, f"{row['start']}-{last}", row["pid"], row["nfs_client"]

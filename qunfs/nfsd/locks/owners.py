@@ -1,0 +1,76 @@
+"""Who holds a lock or a share, and how much an address may have."""
+
+from collections import Counter
+from collections.abc import Callable
+from typing import NamedTuple, cast
+
+from qunfs.locks.ranges import Lock
+from qunfs.nfsd.rpc import Address
+
+
+class Full(Exception):
+    """A bound is reached; the text names it."""
+
+
+class Quota:
+    """Counts things of one kind, for each address and in all."""
+
+    def __init__(self, what: str, of_address: int, in_all: int) -> None:
+        self._what, self._of_address, self._in_all = what, of_address, in_all
+        self._used: Counter[Address] = Counter()
+        self._total = 0
+
+    def require(self, address: Address, more: int = 1) -> None:
+        """Raises Full unless there is room for so many more."""
+        if more > 0 and self._used[address] + more > self._of_address:
+            raise Full(f"an address may have {self._of_address} {self._what}")
+        if more > 0 and self._total + more > self._in_all:
+            raise Full(f"all clients together may have {self._in_all} {self._what}")
+
+    def count(self, address: Address, change: int) -> None:
+        self._total += change
+        self._used[address] += change
+        if not self._used[address]:
+            del self._used[address]
+
+
+class Host(NamedTuple):
+    """A client machine.  The name is its own claim, and only tells apart those behind one address."""
+
+    address: Address
+    name: bytes
+
+
+class Owner(NamedTuple):
+    """A process or an open file."""
+
+    host: Host
+    svid: int
+    handle: bytes
+
+
+class Origin(NamedTuple):
+    """What decides whether news of a reboot ends a lock."""
+
+    state: int = 0
+    """The number of the client's boot; 0 if it has not told."""
+    secure: bool = False
+    """Whether the export demands a privileged port."""
+
+
+Doomed = Callable[[Host, Origin], bool]
+
+
+def owner_of(lock: Lock) -> Owner:
+    """Of a lock that an NFS client has asked for."""
+    return cast(Owner, lock.owner)
+
+
+def address_of(lock: Lock) -> Address:
+    """That of its owner."""
+    return owner_of(lock).host.address
+
+
+def is_doomed(doomed: Doomed, lock: Lock) -> bool:
+    """A lock's note is its origin."""
+    return doomed(owner_of(lock).host, cast(Origin, lock.note))
