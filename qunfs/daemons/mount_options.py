@@ -21,6 +21,7 @@ OPTION_TYPES: Final = {
     "async": bool,
     "async_updates": bool,
     "nodeleg": bool,
+    "locallocks": bool,
     "cache_mb": int,
     "metrics": str,
     "subdir": str,

@@ -10,6 +10,7 @@ import stat
 import tempfile
 import threading
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -32,6 +33,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, raise_descriptor_limit
 from qunfs.vfs.gathering import gathering
+from qunfs.vfs.locking import locking
 from qunfs.vfs.replication import BlockAccess, replicating
 
 log = logging.getLogger(__name__)
@@ -79,6 +81,8 @@ class MountOptions:
     """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
     subdir: str = ""
     """The path of the directory to mount."""
+    local_locks: bool = False
+    """Whether locks hold only within this mount, as they do without a :class:`HoldingClient`."""
 
     def fuse_options(self) -> set[str]:
         """The options for libfuse."""
@@ -122,11 +126,14 @@ async def serve(
                 gathering(client, mode, contents, store.identity) as gathered,
                 store.syncing.running(),
                 replicating(blocks, contents) as replication,
+                nullcontext()
+                if client is None or options.local_locks
+                else locking(service, client.index, store, f"mount {mountpoint}") as locks,
             ):
                 await gathered.recover(service, store)
                 top = await find_top(service, options.subdir)
                 operations = QunfsOperations(
-                    service,
+                    service if locks is None else locks.service,
                     store,
                     attr_timeout=options.attr_timeout,
                     entry_timeout=options.entry_timeout,
@@ -136,6 +143,8 @@ async def serve(
                     noatime="noatime" in options.flags,
                     top=top,
                 )
+                if locks is not None:
+                    operations.use_locks(locks)
                 if top != ROOT:
                     confine(operations, top)
                 if gauges is not None:

@@ -38,7 +38,7 @@ from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.late_truncations import CAPABILITIES, LateTruncations
-from qunfs.fuse_client.lock_requests import LockHandler
+from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
@@ -58,6 +58,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.locking import FileLocks
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.ranges import Ranges
@@ -103,7 +104,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._truncations = LateTruncations(self._handles)
         self.started: Final = trio.Event()
         """Set when the kernel has begun to talk to the file system."""
-        self.locks: LockHandler | None = None
+        self.locks: MountLocks | None = None
         """Without one the kernel keeps locks to itself."""
 
         self._credentials = credentials = CredentialCache()
@@ -141,6 +142,11 @@ class QunfsOperations(pyfuse3.Operations):
         self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches, self.paths)
         self._directory_reader = DirectoryReader(directories, attributes, self._capabilities)
         self._xattrs = ExtendedAttributes(service, files, credentials, caches)
+
+    def use_locks(self, locks: FileLocks) -> None:
+        """Before mounting, if the service is that of ``locks``."""
+        locks.attach(self._layer, self._files, self._pages)
+        self.locks = MountLocks(locks, self._handles, self._names)
 
     def init(self) -> None:
         self.started.set()
@@ -363,6 +369,8 @@ class QunfsOperations(pyfuse3.Operations):
         handle.caller = current.thread
         self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
         self._pages.returned(handle.file, current.thread)
+        if self.locks is not None and handle.file.object in self.locks.owners:
+            return self.locks.flush(handle.file.object, current.owner, self._layer.flush(handle))
         return self._layer.flush(handle)
 
     @handler
@@ -376,6 +384,8 @@ class QunfsOperations(pyfuse3.Operations):
         handle = self._handles.pop(fh)
         self._truncations.end(handle)
         self._stop_writing(handle, fh)
+        if self.locks is not None and handle.file.object in self.locks.owners:
+            self.locks.release(handle.file.object, fh)
         with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
             await self._layer.release(handle)
 

@@ -1,0 +1,123 @@
+"""flock(2) and fcntl(2)'s locks on a mount: from the kernel's requests to the locker's."""
+
+import errno
+import fcntl
+import math
+from collections.abc import Coroutine, Mapping
+from typing import Any, Final
+
+import pyfuse3
+import trio
+
+from qunfs.fuse_client.lock_requests import Conflict, LockRequest
+from qunfs.locks.errors import Deadlock
+from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.locks.table import Request
+from qunfs.vfs.cheap_lock import may_give_up
+from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.name_cache import NameCache
+from qunfs.vfs.open_file import Handle
+
+_WAL_RANGE: Final = (128, 129)
+_WAL_SUFFIX: Final = b"-shm"
+"""Each user of a database in SQLite's WAL mode holds a shared lock there, and shares the file through a mapping."""
+
+_Owner = tuple[int, Kind]
+
+
+class MountLocks:
+    """The LockHandler of a mount."""
+
+    def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], names: NameCache) -> None:
+        self._locks, self._locker, self._handles, self._names = locks, locks.locker, handles, names
+        self.owners: Final[dict[int, dict[_Owner, int]]] = {}
+        """By file, those who may have locks on it, each with the handle that it has last locked through."""
+
+    async def getlk(self, request: LockRequest) -> Conflict | None:
+        test = self._locker.test(self._lock_of(request), self._handles[request.fh].credentials)
+        obstacle = await self._outcome(test, request)
+        if obstacle is None:
+            return None
+        kind = fcntl.F_WRLCK if obstacle.exclusive else fcntl.F_RDLCK
+        return Conflict(kind, obstacle.start, obstacle.end, 0 if obstacle.owner is None else obstacle.pid)
+
+    async def setlk(self, request: LockRequest) -> None:
+        lock = self._lock_of(request)
+        if request.kind == fcntl.F_UNLCK:
+            await self._locks.unlock(lock)
+            return
+        if request.is_flock and lock.exclusive and self._shares(lock):
+            self._locker.unlock(lock)  # as Linux does: two who both convert must not wait for each other
+        asked = self._locker.request(lock, self._handles[request.fh].credentials, wait=request.waits)
+        if await self._outcome(asked, request) is not None:
+            raise pyfuse3.FUSEError(errno.EAGAIN)
+        self.owners.setdefault(lock.obj, {})[request.owner, lock.kind] = request.fh
+
+    def _shares(self, lock: Lock) -> bool:
+        return any(held.owner == lock.owner and not held.exclusive for held in self._locker.held(lock.obj))
+
+    def _lock_of(self, request: LockRequest) -> Lock:
+        obj, kind = self._handles[request.fh].file.object, Kind.FLOCK if request.is_flock else Kind.RECORD
+        start, end = (0, END) if request.is_flock else (request.start, request.end)
+        is_wal = (start, end) == _WAL_RANGE and request.kind == fcntl.F_RDLCK and self._may_be_wal_index(obj)
+        exclusive = request.kind == fcntl.F_WRLCK
+        return Lock(obj, (request.owner, kind), start, end, exclusive, kind, request.pid, stays_here=is_wal)
+
+    def _may_be_wal_index(self, obj: int) -> bool:
+        name = self._names.name_of(obj)
+        return name is None or name.endswith(_WAL_SUFFIX)
+
+    async def _outcome(self, asked: Request, request: LockRequest) -> Lock | None:
+        if not asked.is_done:
+            try:
+                await (_until_signal(asked, request.interrupted) if request.waits else _until_done(asked))
+            finally:
+                was_done = asked.is_done
+                if not was_done:
+                    self._locker.cancel(asked)
+            if not was_done:
+                raise pyfuse3.FUSEError(errno.EINTR)
+        if isinstance(asked.error, Deadlock):  # nothing for the log
+            raise pyfuse3.FUSEError(errno.EDEADLK)
+        return await asked.outcome()
+
+    # --- closing: the kernel sends no unlock --------------------------------------------------------------------------
+
+    async def flush(self, obj: int, owner: int, flushing: Coroutine[Any, Any, None]) -> None:
+        """Any close by a process ends its record locks on the file, after the commit."""
+        try:
+            await flushing
+        finally:
+            if self._end(obj, [(owner, Kind.RECORD)]):
+                await self._locker.recover(obj)
+
+    def release(self, obj: int, fh: int) -> None:
+        """Ends the locks of an open file.  At once: the kernel does not wait for this, and nor does the program."""
+        self._end(obj, [owner for owner, last in self.owners[obj].items() if last == fh])
+
+    def _end(self, obj: int, owners: list[_Owner]) -> bool:
+        """Whether a lock of theirs had been lost."""
+        known, was_lost = self.owners.get(obj, {}), False
+        for owner in owners:
+            if known.pop(owner, None) is not None:
+                was_lost |= self._locker.unlock(Lock(obj, owner, 0, END, False))
+        if not known:
+            self.owners.pop(obj, None)
+        return was_lost
+
+
+async def _until_done(asked: Request) -> None:
+    """It waits only for servers and for a holder's answer, so programs expect no EINTR."""
+    with may_give_up():
+        await asked.wait(math.inf)
+
+
+async def _until_signal(asked: Request, interrupted: trio.Event) -> None:
+    async def listen() -> None:
+        await interrupted.wait()
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(listen)
+        await asked.wait(math.inf)
+        nursery.cancel_scope.cancel()

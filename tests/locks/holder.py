@@ -1,0 +1,33 @@
+"""Programs that the tests run on mounts: ``python holder.py WHAT PATH [COUNT]``.  They import nothing of qunfs."""
+
+import fcntl
+import os
+import sqlite3
+import sys
+
+
+def count(path, times, how):
+    """Add to a number that stays open, under a lock."""
+    fd, take = os.open(path, os.O_RDWR), getattr(fcntl, how)
+    for _ in range(int(times)):
+        take(fd, fcntl.LOCK_EX)
+        os.pwrite(fd, b"%d" % (int(os.pread(fd, 20, 0)) + 1), 0)
+        take(fd, fcntl.LOCK_UN)
+
+
+def insert(path, times):
+    database = sqlite3.connect(path, timeout=600, isolation_level=None)
+    for _ in range(int(times)):
+        database.execute("insert into t values (?)", (os.urandom(3000),))
+
+
+def wait(path):
+    """Until it has a record lock, and then until its input ends."""
+    fd = os.open(path, os.O_RDWR)
+    fcntl.lockf(fd, fcntl.LOCK_EX)
+    print("locked", flush=True)
+    sys.stdin.read()
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])

@@ -1,0 +1,176 @@
+"""Locks between real mounts."""
+
+import contextlib
+import errno
+import fcntl
+import mmap
+import os
+import signal
+import sqlite3
+import struct
+import subprocess
+import sys
+
+import pytest
+
+from qunfs.host import mounts
+from tests.contents.machines import PATIENCE_S, opened, running
+from tests.fuse.conftest import refused
+from tests.locks import holder
+from tests.support.programs import stopped
+
+TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
+_FLOCK = struct.Struct("hhqqi4x")
+
+
+@pytest.fixture(scope="module")
+def machines():
+    with running(1) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def both(machines):
+    return machines.mount(0), machines.mount(1)
+
+
+@pytest.fixture
+def paths(both, request):
+    """One file on two mounts."""
+    (both[0] / request.node.name).write_bytes(b"0")
+    return [mount / request.node.name for mount in both]
+
+
+def start(*arguments):
+    command = [sys.executable, "-S", holder.__file__, *map(str, arguments)]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+
+def together(what, paths, *arguments):
+    for program in [start(what, path, *arguments) for path in paths]:
+        with program:
+            assert program.wait(PATIENCE_S) == 0
+
+
+def ofd(fd, command, kind, start=0, length=0):
+    """Type, start and length of the answer."""
+    kind, _, start, length, _ = _FLOCK.unpack(fcntl.fcntl(fd, command, _FLOCK.pack(kind, 0, start, length, 0)))
+    return kind, start, length
+
+
+def test_flock_until_the_last_close(paths):
+    with opened(paths[1]) as other:
+        with opened(paths[0]) as fd:
+            fcntl.flock(fd, TRY)
+            os.close(os.dup(fd))
+            with refused(errno.EAGAIN):
+                fcntl.flock(other, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            fcntl.lockf(other, TRY)
+        fcntl.flock(other, TRY)
+
+
+def test_ranges_of_open_files(paths):
+    with opened(paths[1]) as other:
+        with opened(paths[0]) as fd:
+            ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 10, 20)
+            ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, 15, 5)
+            os.close(os.open(paths[0], os.O_RDONLY))
+            assert ofd(other, fcntl.F_OFD_GETLK, fcntl.F_RDLCK, 16) == (fcntl.F_WRLCK, 20, 10)
+            ofd(other, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 15, 5)
+            with refused(errno.EAGAIN):
+                ofd(other, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, 14, 1)
+        ofd(other, fcntl.F_OFD_SETLK, fcntl.F_WRLCK)
+
+
+@pytest.mark.parametrize("side", [0, 1])
+def test_a_wait_ends_by_a_signal_or_with_the_holder(paths, side):
+    def ring(*_):
+        raise TimeoutError
+
+    with start("wait", paths[0]) as program, opened(paths[side]) as fd:
+        assert program.stdout.readline() == b"locked\n"
+        before = signal.signal(signal.SIGALRM, ring)
+        try:
+            signal.setitimer(signal.ITIMER_REAL, 0.3)
+            with pytest.raises(TimeoutError):
+                fcntl.lockf(fd, fcntl.LOCK_EX)
+        finally:
+            signal.signal(signal.SIGALRM, before)
+        program.kill()
+        fcntl.lockf(fd, fcntl.LOCK_EX)
+
+
+@pytest.mark.parametrize("how", ["flock", "lockf"])
+def test_a_counter(paths, how):
+    together("count", [*paths, paths[0]], 10, how)
+    assert paths[1].read_bytes() == b"30"
+
+
+def test_mapped_pages_and_the_size_go_with_the_lock(paths):
+    with opened(paths[0]) as fd, opened(paths[1]) as other:
+        assert os.pread(other, 10, 0) == b"0"
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        os.pwrite(fd, b"longer", 0)
+        with mmap.mmap(fd, 6) as pages:
+            pages[:1] = b"L"
+            fcntl.flock(fd, fcntl.LOCK_UN)
+            fcntl.flock(other, fcntl.LOCK_EX)
+            assert os.pread(other, 10, 0) == b"Longer"
+
+
+def test_sqlite_keeps_every_row(paths):
+    paths[0].write_bytes(b"")
+    with contextlib.closing(sqlite3.connect(paths[0])) as database:
+        database.execute("create table t (x)")
+    together("insert", paths, 8)
+    with contextlib.closing(sqlite3.connect(paths[1])) as database:
+        assert database.execute("select count(*) from t").fetchall() == [(16,)]
+        assert database.execute("pragma integrity_check").fetchall() == [("ok",)]
+
+
+def test_wal_mode_serves_one_mount_at_a_time(paths):
+    paths[0].write_bytes(b"")
+    with contextlib.closing(sqlite3.connect(paths[0], isolation_level=None)) as database:
+        database.executescript("pragma journal_mode=wal; create table t (x); insert into t values (1)")
+        together("insert", paths[:1], 2)
+        with opened(f"{paths[1]}-shm") as index, refused(errno.EAGAIN):  # SQLite would try that for ten seconds
+            fcntl.lockf(index, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, 128)
+    with contextlib.closing(sqlite3.connect(paths[1])) as database:
+        assert database.execute("select count(*) from t").fetchall() == [(3,)]
+
+
+def test_local_locks_and_unmounting(machines, paths):
+    with opened(paths[0]) as fd:
+        with machines.mounted(2) as third, opened(third / paths[0].name) as other:
+            fcntl.flock(other, TRY)
+        fcntl.flock(fd, TRY)
+        with machines.mounted(2, "locallocks") as third, opened(third / paths[0].name) as other:
+            fcntl.flock(other, TRY)
+
+
+def test_a_stopped_holder_is_fenced(paths):
+    (daemon,) = mounts.daemons_of(paths[0].parent)
+    fd = os.open(paths[0], os.O_RDWR)
+    fcntl.flock(fd, TRY)
+    os.pwrite(fd, b"stale", 0)
+    with stopped(daemon), opened(paths[1]) as other:
+        fcntl.flock(other, TRY)
+        os.pwrite(other, b"new", 0)
+    with refused(errno.EIO):
+        os.pwrite(fd, b"later", 0)
+    with refused(errno.EIO):
+        paths[0].unlink()
+    with refused(errno.EIO):
+        fcntl.flock(fd, fcntl.LOCK_UN)
+    with refused(errno.EIO):
+        os.close(fd)
+    assert [path.read_bytes() for path in paths] == [b"new", b"new"]
+
+
+def test_a_killed_mount_loses_its_locks(machines, paths):
+    third = machines.mount(3)
+    with start("wait", third / paths[0].name) as program, opened(paths[0]) as fd:
+        assert program.stdout.readline() == b"locked\n"
+        machines.end(third)
+        fcntl.lockf(fd, fcntl.LOCK_EX)
+    mounts.detach(third, lazy=True)
