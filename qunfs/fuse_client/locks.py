@@ -13,6 +13,7 @@ from qunfs.fuse_client.lock_requests import Conflict, LockRequest
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.locks.table import Request
+from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.locking import FileLocks
 from qunfs.vfs.name_cache import NameCache
@@ -71,6 +72,9 @@ class MountLocks:
         if not asked.is_done:
             try:
                 await (_until_signal(asked, request.interrupted) if request.waits else _until_done(asked))
+            except OperationGivenUp:
+                if not asked.is_done:  # a lock that was granted at that moment must be known to have an owner
+                    raise
             finally:
                 was_done = asked.is_done
                 if not was_done:

@@ -13,11 +13,12 @@ import sys
 
 import pytest
 
+from qunfs.cluster.changing import add_client
 from qunfs.host import mounts
-from tests.contents.machines import PATIENCE_S, opened, running
+from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused
 from tests.locks import holder
-from tests.support.programs import stopped
+from tests.support.programs import QUNFS, stopped
 
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 _FLOCK = struct.Struct("hhqqi4x")
@@ -133,8 +134,9 @@ def test_wal_mode_serves_one_mount_at_a_time(paths):
     with contextlib.closing(sqlite3.connect(paths[0], isolation_level=None)) as database:
         database.executescript("pragma journal_mode=wal; create table t (x); insert into t values (1)")
         together("insert", paths[:1], 2)
-        with opened(f"{paths[1]}-shm") as index, refused(errno.EAGAIN):  # SQLite would try that for ten seconds
-            fcntl.lockf(index, fcntl.LOCK_SH | fcntl.LOCK_NB, 1, 128)
+        other = contextlib.closing(sqlite3.connect(paths[1], timeout=0))
+        with other as second, pytest.raises(sqlite3.OperationalError, match=r"locking protocol|database is locked"):
+            second.execute("insert into t values (2)")
     with contextlib.closing(sqlite3.connect(paths[1])) as database:
         assert database.execute("select count(*) from t").fetchall() == [(3,)]
 
@@ -146,6 +148,60 @@ def test_local_locks_and_unmounting(machines, paths):
         fcntl.flock(fd, TRY)
         with machines.mounted(2, "locallocks") as third, opened(third / paths[0].name) as other:
             fcntl.flock(other, TRY)
+
+
+def test_a_holder_that_writes_back_hands_over_its_names_too(machines, both):
+    with machines.mounted(2, "writeback") as third:
+        (third / "queued").mkdir()
+        for number in range(40):  # enough for a lease
+            (third / "queued" / str(number)).touch()
+        with opened(third / "queued/39") as fd:
+            fcntl.flock(fd, TRY)
+            with opened(both[0] / "queued/39") as other:
+                (third / "queued/last").touch()
+                fcntl.flock(fd, fcntl.LOCK_UN)
+                fcntl.flock(other, TRY)
+                assert (both[0] / "queued/last").exists()
+
+
+def test_a_lock_follows_a_rename_and_outlasts_the_last_name(paths):
+    with opened(paths[0]) as fd, opened(paths[1]) as other:
+        fcntl.flock(fd, TRY)
+        moved = paths[1].rename(f"{paths[1]}.moved")
+        with refused(errno.EAGAIN):
+            fcntl.flock(other, TRY)
+        moved.unlink()
+        with refused(errno.ESTALE):
+            fcntl.flock(other, TRY)
+        fcntl.lockf(fd, TRY)
+
+
+def test_the_kernel_keeps_locks_of_directories_to_itself(both):
+    with opened(both[0], os.O_RDONLY) as fd, opened(both[1], os.O_RDONLY) as other:
+        fcntl.flock(fd, TRY)
+        fcntl.flock(other, TRY)
+        with opened(both[0], os.O_RDONLY) as again, refused(errno.EAGAIN):
+            fcntl.flock(again, TRY)
+
+
+def test_a_read_only_client_gets_no_lock(machines, paths, tmp_path):
+    add_client(machines.cluster.directory, "reader", rights="ro")
+    run(*QUNFS, "reload", machines.cluster.directory)
+    run(*QUNFS, "mount", machines.cluster.directory, tmp_path, "--client", "reader")
+    try:
+        with opened(tmp_path / paths[0].name, os.O_RDONLY) as fd, refused(errno.ENOLCK):
+            fcntl.flock(fd, fcntl.LOCK_SH)
+    finally:
+        mounts.unmount(tmp_path, seconds_max=PATIENCE_S)
+
+
+def test_claims_are_neither_faults_nor_litter(machines, paths, tmp_path):
+    with opened(paths[0]) as fd, opened(paths[1]) as other:
+        fcntl.flock(fd, fcntl.LOCK_SH)
+        fcntl.flock(other, fcntl.LOCK_SH)
+        said = run(*QUNFS, "fsck", machines.cluster.directory) + run(*QUNFS, "status", machines.cluster.directory)
+        assert b"litter" not in said
+        run(*QUNFS, "dump", machines.cluster.directory, tmp_path / "dump")
 
 
 def test_a_stopped_holder_is_fenced(paths):
