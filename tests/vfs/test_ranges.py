@@ -1,8 +1,10 @@
 """Holes, fallocate and copies, with both kinds of contents."""
 
 import errno
+import math
 import os
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +13,7 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs import ranges
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.ranges import Mode, Ranges
+from qunfs.vfs.tails import true_size
 from tests.contents.conftest import ALICE
 
 PUNCH = Mode.PUNCH_HOLE | Mode.KEEP_SIZE
@@ -147,3 +150,12 @@ async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by
         await ranges_of(one).copy(hole, 0, handle, 0, 4)
     await one.io.release(handle)
     assert await other.get(handle.file.object) == bytes(4)
+
+
+async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount):
+    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[(0, math.inf)])
+    handle = await new(one, data=b"synced")
+    await one.io.fsync(handle)
+    await one.write(handle, 6, b"more")
+    await ranges_of(one).allocate(handle, PUNCH, 6, 4)
+    assert true_size(handle.file.local.fd, handle.file.object, 10, after_a_cut) == 10
