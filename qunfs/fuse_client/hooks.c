@@ -12,9 +12,9 @@
 enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
 
 static struct current {
-    uint64_t serial, thread, flags, mapped, owner, unlocks;
+    uint64_t serial, thread, flags, mapped, owner;
     uint64_t kind, fh, offset, length, pid, waits, target_fh, target_offset;
-    uint64_t locks, wanted, unwanted, features, armed;
+    uint64_t locks, armed;
 } *current;
 
 static void (*interrupted)(uint64_t serial, uint64_t thread);
@@ -53,7 +53,6 @@ static void note(fuse_req_t req)
     X(write_buf, (struct fuse_bufvec *data, off_t offset, info fi), (data, offset, fi), \
       current->flags = fi->flags; current->mapped = fi->writepage) \
     X(flush, (info fi), (fi), current->owner = fi->lock_owner) \
-    X(release, (info fi), (fi), current->owner = fi->lock_owner; current->unlocks = fi->flock_release) \
     X(fsync, (int datasync, info fi), (datasync, fi), ) \
     X(readdirplus, (size_t size, off_t offset, info fi), (size, offset, fi), ) \
     X(fsyncdir, (int datasync, info fi), (datasync, fi), ) \
@@ -83,13 +82,6 @@ static void on_symlink(fuse_req_t req, const char *target, fuse_ino_t ino, const
 {
     note(req);
     pyfuse3.symlink(req, target, ino, name);
-}
-
-static void on_init(void *data, struct fuse_conn_info *connection)
-{
-    pyfuse3.init(data, connection);
-    connection->want = (connection->want | (connection->capable & current->wanted)) & ~current->unwanted;
-    current->features = connection->want;
 }
 
 /* --- the others: each becomes a GETXATTR of the empty name, whose value is the body of the answer ------------------- */
@@ -157,7 +149,7 @@ static struct fuse_session *new_session(struct fuse_args *args, const struct fus
         pyfuse3 = ours;
 #define SET(name, ...) ours.name = on_##name;
         KNOWN(SET)
-        SET(readlink) SET(symlink) SET(init) SET(fallocate) SET(lseek) SET(copy_file_range)
+        SET(readlink) SET(symlink) SET(fallocate) SET(lseek) SET(copy_file_range)
         if (current->locks) {
             SET(getlk) SET(setlk) SET(flock)
         }

@@ -10,7 +10,7 @@ runs in pyfuse3's tasks like any other, and the value that it returns is the bod
 import ctypes
 import os
 from collections.abc import Callable
-from enum import IntEnum, IntFlag
+from enum import IntEnum
 from typing import Final
 
 import pyfuse3
@@ -32,15 +32,6 @@ class Kind(IntEnum):
     COPY_FILE_RANGE = 6
 
 
-class Feature(IntFlag):
-    """What kernel and file system agree on at INIT: libfuse's FUSE_CAP_*."""
-
-    NONE = 0
-    POSIX_LOCKS = 1 << 1
-    ATOMIC_O_TRUNC = 1 << 3
-    FLOCK_LOCKS = 1 << 10
-
-
 class Current(ctypes.Structure):
     """``struct current`` of hooks.c, field by field."""
 
@@ -53,9 +44,7 @@ class Current(ctypes.Structure):
     mapped: int
     """Whether a write is of a mapping's pages."""
     owner: int
-    """Whose locks a request, a flush or a release is about."""
-    unlocks: int
-    """Whether a release ends the owner's flock."""
+    """Whose locks a request or a flush is about."""
 
     kind: int
     fh: int
@@ -67,10 +56,6 @@ class Current(ctypes.Structure):
     target_offset: int
 
     locks: int
-    wanted: int
-    unwanted: int
-    features: int
-    """Those that were agreed on."""
     armed: int
     """Whether the next session is to be hooked."""
 
@@ -83,13 +68,7 @@ _callbacks: Final[list[object]] = []
 """Keeps alive what the library points to."""
 
 
-def install(
-    interrupted: Callable[[int, int], None],
-    *,
-    locks: bool,
-    wanted: Feature = Feature.NONE,
-    unwanted: Feature = Feature.NONE,
-) -> None:
+def install(interrupted: Callable[[int, int], None], *, locks: bool) -> None:
     """Hook the session that pyfuse3 makes next.  Raises LocalError.
 
     ``interrupted`` gets the serial number and the thread of a request whose thread has a signal.  Without ``locks`` the
@@ -99,7 +78,7 @@ def install(
         library = ctypes.CDLL(str(hooks_library.build(hooks_library.SOURCE.parent)))
     except OSError as error:
         raise LocalError(f"mounting needs {hooks_library.SOURCE} compiled and loaded ({error}); {_REMEDY}") from error
-    current.locks, current.wanted, current.unwanted, current.armed = locks, wanted, unwanted, True
+    current.locks, current.armed = locks, True
     _callbacks[:] = [_Interrupted(interrupted)]
     library.qunfs_hook(os.fsencode(pyfuse3.__file__), ctypes.byref(current), *_callbacks)
 

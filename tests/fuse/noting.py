@@ -45,10 +45,6 @@ class Noting(QunfsOperations):
         note("flush", current.owner, current.thread)
         return super().flush(fh)
 
-    def release(self, fh):
-        note("release", current.unlocks and current.owner)
-        return super().release(fh)
-
 
 def noting(*args, **kwargs):
     operations = Noting(*args, **kwargs)

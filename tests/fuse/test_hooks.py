@@ -57,7 +57,7 @@ def noted(tmp_path):
             process.terminate()
 
 
-def test_locks_arrive_with_their_owners_and_so_does_their_end(noted):
+def test_locks_arrive_with_their_owners_and_so_does_a_flush(noted):
     def conflict(start):
         return FLOCK.unpack(fcntl.fcntl(file, fcntl.F_GETLK, FLOCK.pack(fcntl.F_WRLCK, 0, start, 1, 0)))
 
@@ -76,7 +76,6 @@ def test_locks_arrive_with_their_owners_and_so_does_their_end(noted):
         assert lock == [True, fcntl.F_RDLCK, 0, END]
         assert open_file != owner
     assert noted.next("flush") == [owner, threading.get_native_id()]
-    assert noted.next("release") == [open_file]
 
 
 def test_writes_say_whether_they_append_and_whether_they_are_of_a_mapping(noted):
