@@ -62,9 +62,11 @@ class FileLocks:
         """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
         file = self._files.find(gap.obj)
         try:
-            if file is not None and file.dirty and self._ends_writing(gap):
+            if file is not None and (file.dirty or file.lost is not None) and self._ends_writing(gap):
                 with self._files.using(gap.obj):
                     await self._layer.report(file)
+                if file.lost is not None:  # the program may never look at what close(2) says
+                    raise StatusError(file.lost)
         finally:
             if self.locker.unlock(gap):
                 await self.locker.recover(gap.obj)

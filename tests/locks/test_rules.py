@@ -211,6 +211,18 @@ async def test_what_cannot_be_committed_does_not_land_later(site, clock, blocks)
     assert await b.contents(obj) == b""
 
 
+async def test_unlocking_tells_of_writes_that_were_dropped(site, clock):
+    a = site()
+    obj = await a.create()
+    handle = await a.open(obj)
+    assert await a.take(lock(obj))
+    await a.layer.write(handle, 0, b"dropped")
+    await a.locks.discard(obj, ())
+    with pytest.raises(StatusError):
+        await a.locks.unlock(lock(obj))
+    assert a.locker.held() == []
+
+
 async def test_a_slow_commit_costs_no_lock_and_refuses_nobody(site, clock, blocks):
     a, b = site(), site()
     obj = await a.create()
