@@ -91,6 +91,7 @@ TIERS: Final = {
     "contents/test_acceptance_nfs.py": FULL,
     "contents/test_acceptance_quota.py": LONG,
     "contents/test_kernel.py": FULL,
+    "contents/test_killed_notifying.py": FULL,
     "contents/test_logs.py": FULL,
     "contents/test_logs.py::test_followers_read_what_the_log_has_in_the_end": LONG,
     "contents/test_names.py": LONG,

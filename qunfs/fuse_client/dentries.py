@@ -1,12 +1,12 @@
 """Asking the kernel what it has of the tree, and making it let go."""
 
-import contextlib
 from collections.abc import Callable
 from typing import Final
 
 import pyfuse3
 import trio
 
+from qunfs.fuse_client.notifications import drop_name, to_kernel
 from qunfs.fuse_client.places import Place, Places
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.name_cache import NameCache
@@ -48,7 +48,7 @@ class Dentries:
     def may_hold(self, obj: int) -> bool:
         """Whether the kernel is yet to forget a file without a name.  Outdated names must not delay that."""
         for place in self._to_drop(obj, lambda _: True):
-            pyfuse3.invalidate_entry_async(self._inode(place.directory), place.name, ignore_enoent=True)
+            to_kernel.send_soon(drop_name(self._inode(place.directory), place.name))
         return self.void(obj)
 
     async def make_way(self, directory: int, obj: int) -> None:
@@ -57,9 +57,8 @@ class Dentries:
         It would have to move its own entry, and gives ESTALE if any rename is under way on this mount.
         """
         for place in self._to_drop(obj, lambda place: place.directory != directory):
-            with trio.move_on_after(DROP_S), contextlib.suppress(OSError):  # it has no such entry
-                parent = self._inode(place.directory)
-                await trio.to_thread.run_sync(pyfuse3.invalidate_entry, parent, place.name, abandon_on_cancel=True)
+            with trio.move_on_after(DROP_S):
+                await to_kernel.send(drop_name(self._inode(place.directory), place.name))
 
     def _to_drop(self, obj: int, chosen: Callable[[Place], bool]) -> list[Place]:
         """Not a name that leads to something else by now: what is mounted below that would be detached."""

@@ -5,19 +5,18 @@ page afterwards, and a reader in between gets the zeros.  So the mount has it ig
 (kernel_caches.py), has it drop the pages, and only then raises the size, by storing the file's last byte.  That also
 serves an open, whose answer cannot carry the size that sendfile(2) and appends go by.
 
-Dropping pages waits for reads under way and writes dirty ones.  So it takes a thread, and no file's lock may be held.
+Dropping pages waits for reads under way and writes dirty ones.  So no file's lock may be held.
 """
 
 import errno
 import mmap
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import pyfuse3
-import trio
 
 from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs.appending import note_append
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.files import Files
@@ -47,8 +46,6 @@ class KernelPages:
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
         self._kernel, self._files, self._layer = kernel, files, layer
         kernel.files = files
-        self._reads: dict[trio.Event, OpenFile] = {}
-        """Those under way; each event is set at the end."""
 
     async def raise_size(self, file: OpenFile) -> None:
         """Have the kernel know that an open file is at least as long as it is known to be here."""
@@ -59,7 +56,8 @@ class KernelPages:
             size, last = file.draft.size, b""
             with suppress(OSError):  # whoever reads it is going to hear why; the kernel takes the next answer instead
                 last = await file.draft.read(size - 1, 1) if size else b""
-            await self._tell(file, _extend, file.object, size, last)
+            then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
+            await self._drop(file, *then)  # twice, since the byte may be written over meanwhile
             had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
 
@@ -73,21 +71,18 @@ class KernelPages:
 
     async def refresh(self, file: OpenFile) -> None:
         """Have the kernel forget all that it has of a file."""
-        await self._tell(file, _drop, file.object)
+        await self._drop(file)
         await self.raise_size(file)
 
     async def write_back(self, file: OpenFile) -> None:
         """Have the kernel send what programs have written to mappings."""
         if file.can_be_mapped:
-            await self._tell(file, _drop, file.object)
+            await self._drop(file)
 
-    async def _tell(self, file: OpenFile, call: Callable[..., None], *arguments: object) -> None:
-        """Reads end first: a thread that waits for a page cannot be killed, and would leave a killed mount hanging."""
+    async def _drop(self, file: OpenFile, *then: bytes) -> None:
+        self._kernel.invalidate(file.object)
         with may_give_up():
-            for done in [done for done, other in self._reads.items() if other is file]:
-                await done.wait()
-            self._kernel.invalidate(file.object)
-            await trio.to_thread.run_sync(call, *arguments, abandon_on_cancel=True)
+            await to_kernel.send(drop_pages(file.object), *then)
         self._kernel.invalidate(file.object)
 
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
@@ -97,12 +92,7 @@ class KernelPages:
         """
         had = self._kernel.size_of(handle.file.object)
         news, had.is_read = had.news, True
-        self._reads[done := trio.Event()] = handle.file
-        try:
-            data = await self._layer.read(handle, offset, size)
-        finally:
-            del self._reads[done]
-            done.set()
+        data = await self._layer.read(handle, offset, size)
         end = offset + len(data)
         if len(data) < size and end < had.most:
             had.lower(end)
@@ -125,7 +115,7 @@ class KernelPages:
             with self._kernel.waiting(handle):
                 if not halved:  # or the next read would commit, with its page locked
                     await self._layer.catch_up(file)
-                await self._tell(file, _drop, file.object)
+                await self._drop(file)
         return written
 
     def returned(self, file: OpenFile, thread: int) -> None:
@@ -133,16 +123,3 @@ class KernelPages:
         is_halved = file.replicated is not None and file.replicated.halved is not None
         if is_halved and thread and self._kernel.size_of(file.object).appender == thread:
             note_append(file, False)
-
-
-def _drop(inode: int) -> None:
-    with suppress(OSError):  # the kernel does not know the inode, or the mount has ended
-        pyfuse3.invalidate_inode(inode)
-
-
-def _extend(inode: int, size: int, last: bytes) -> None:
-    _drop(inode)
-    if last:
-        with suppress(OSError):
-            pyfuse3.notify_store(inode, size - 1, last)
-        _drop(inode)  # the byte may have been written over meanwhile

@@ -22,6 +22,7 @@ import trio
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
 from qunfs.fuse_client import hooks, interrupts
+from qunfs.fuse_client.notifications import to_kernel
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.subtree import confine, find_top
 from qunfs.host import mounts
@@ -199,7 +200,7 @@ class _Session:
         self._device = mounts.device_at(self._mountpoint)
         try:
             async with trio.open_nursery() as nursery:
-                with trio.CancelScope(shield=True) as serving:
+                with to_kernel.connected(device_fd), trio.CancelScope(shield=True) as serving:
                     nursery.start_soon(self._finish_when_cancelled, serving)
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
                     nursery.start_soon(interrupts.watch, self._give_up, options.patience)

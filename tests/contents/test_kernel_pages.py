@@ -8,6 +8,7 @@ import pytest
 
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.kernel_pages import KernelPages
+from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from tests.contents.conftest import ALICE
 
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -16,8 +17,11 @@ APPEND = os.O_WRONLY | os.O_APPEND
 @pytest.fixture
 def told(monkeypatch):
     calls = []
-    monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda _: calls.append("drop"))
-    monkeypatch.setattr(pyfuse3, "notify_store", lambda _, offset, data: calls.append((offset, data)))
+
+    async def send(*notifications):
+        calls.extend(notifications)
+
+    monkeypatch.setattr(to_kernel, "send", send)
     return calls
 
 
@@ -33,7 +37,7 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
     await mount().put(obj, b"new!", flags=APPEND)
     attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
     one.files.learn(attributes, 0.0)
-    for expected in (["drop", (6, b"!"), "drop"], []):
+    for expected in ([drop_pages(obj), store(obj, 6, b"!"), drop_pages(obj)], []):
         told.clear()
         news = one.kernel.size_of(obj).news
         one.kernel.answered(obj, attributes.size)
@@ -52,7 +56,7 @@ async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader
         if reads:
             await pages.read(reader, 0, 4096)
         await pages.write(log, offset, b"x", APPEND, 1, mapped=False)
-        assert told == ["drop"] * reads
+        assert told == [drop_pages(obj)] * reads
     await pages.raise_size(log.file)
     assert not told
 

@@ -1,0 +1,141 @@
+"""Making the kernel drop pages and names, for which it first waits until other requests are answered.
+
+A thread cannot be killed in that wait, and keeps its process's descriptors open.  So a killed mount would never end,
+nor would those requests.  Therefore another process does the waiting (notifier.py), which starts at the first need.
+"""
+
+import fcntl
+import logging
+import os
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import trio
+
+from qunfs.fuse_client import notifier
+from qunfs.host.fuse_checks import DEVICE
+
+log = logging.getLogger(__name__)
+
+_FUSE_DEV_IOC_CLONE: Final = 0x8004E500
+_INVAL_INODE, _INVAL_ENTRY, _STORE = 2, 3, 4
+_END_S: Final = 1.0
+"""How long a mount that ends waits for the notifier."""
+
+
+def drop_pages(inode: int) -> bytes:
+    """And the attributes.  Dirty pages are written first."""
+    return _notification(_INVAL_INODE, struct.pack("=Qqq", inode, 0, 0))
+
+
+def drop_name(directory: int, name: bytes) -> bytes:
+    """It waits for the directory's lock."""
+    return _notification(_INVAL_ENTRY, struct.pack("=QI4x", directory, len(name)) + name + b"\0")
+
+
+def store(inode: int, offset: int, data: bytes) -> bytes:
+    """It raises the size if need be."""
+    return _notification(_STORE, struct.pack("=QQI4x", inode, offset, len(data)) + data)
+
+
+def _notification(kind: int, body: bytes) -> bytes:
+    return notifier.OUT_HEADER.pack(notifier.OUT_HEADER.size + len(body), kind, 0) + body
+
+
+class Notifications:
+    """Unless it is connected there is no kernel to tell."""
+
+    def __init__(self) -> None:
+        self._device: int | None = None
+        self._notifier: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+        self._has_warned = False
+
+    @contextmanager
+    def connected(self, device: int) -> Iterator[None]:
+        self._device = device
+        try:
+            yield
+        finally:
+            self._device = None
+            self._end_notifier()
+
+    async def send(self, *notifications: bytes) -> None:
+        """Return when the kernel has done them, in this order.  If this is cancelled, it still does."""
+        message = b"".join(notifications)
+        try:
+            if self._device is not None:
+                await self._by_notifier(self._device, message)
+        except OSError as error:
+            if not self._has_warned:
+                log.warning("no notifier process (%s): if this mount is killed, it may need umount -f", error)
+            self._has_warned = True
+            if self._device is not None:
+                await trio.to_thread.run_sync(_write_and_close, os.dup(self._device), message, abandon_on_cancel=True)
+
+    def send_soon(self, *notifications: bytes) -> None:
+        """Without waiting."""
+
+        async def send() -> None:
+            with suppress(OSError, RuntimeError):  # no descriptor or thread is left
+                await self.send(*notifications)
+
+        trio.lowlevel.spawn_system_task(send)
+
+    async def _by_notifier(self, device: int, message: bytes) -> None:
+        if self._notifier is not None and self._notifier[0].poll() is not None:
+            self._end_notifier()
+        _, channel = self._notifier = self._notifier or _start_notifier(device)
+        done, theirs = socket.socketpair()
+        with done:
+            with theirs:
+                socket.send_fds(channel, [message], [theirs.fileno()])
+            await trio.lowlevel.wait_readable(done)
+            if not done.recv(1):
+                raise OSError("it has ended, or is out of threads")
+
+    def _end_notifier(self) -> None:
+        if self._notifier is not None:
+            (process, channel), self._notifier = self._notifier, None
+            channel.close()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(_END_S)
+
+
+to_kernel: Final = Notifications()
+"""A process has one mount at most."""
+
+
+def _start_notifier(device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    """Whoever kills a mount by its name or its process group must not hit this as well, so it shares neither."""
+    with open(DEVICE, "r+b", buffering=0) as clone, open(notifier.__file__, "rb") as program:
+        fcntl.ioctl(clone, _FUSE_DEV_IOC_CLONE, struct.pack("=I", device))
+        channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            passed = theirs.fileno(), clone.fileno()
+            try:
+                process = subprocess.Popen(  # noqa: S603 - this interpreter
+                    [os.path.realpath(sys.executable), "-I", "-S", "-", *map(str, passed), "fuse-notifier"],
+                    stdin=program,
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    pass_fds=passed,
+                    cwd="/",
+                    start_new_session=True,
+                )
+            except OSError:
+                channel.close()
+                raise
+    channel.setblocking(False)
+    return process, channel
+
+
+def _write_and_close(device: int, message: bytes) -> None:
+    try:
+        notifier.write_all(device, message)
+    finally:
+        os.close(device)

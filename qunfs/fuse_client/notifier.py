@@ -1,0 +1,69 @@
+"""The program that writes a mount's notifications to the kernel: notifications.py says why.  It stands alone.
+
+Its arguments are a socket and a clone of the mount's device.  Each message has notifications, and a socket by which to
+say that they are done.
+"""
+
+import errno
+import mmap
+import os
+import signal
+import socket
+import struct
+import sys
+import threading
+from contextlib import suppress
+from typing import Final
+
+OUT_HEADER: Final = struct.Struct("=IiQ")
+"""Length; error or kind of notification; the request that is answered, or 0."""
+_IN_HEADER: Final = struct.Struct("=8xQ")
+_MESSAGE_BYTES_MAX: Final = 8192
+_REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
+
+
+def write_all(device: int, notifications: bytes) -> None:
+    """One after the other."""
+    while notifications:
+        length, _, _ = OUT_HEADER.unpack_from(notifications)
+        with suppress(OSError):  # the kernel has no such inode or name, or the mount has ended
+            os.write(device, notifications[:length])
+        notifications = notifications[length:]
+
+
+def _serve(device: int, notifications: bytes, caller: int) -> None:
+    write_all(device, notifications)
+    with suppress(OSError):  # it does not wait
+        os.write(caller, b".")
+    os.close(caller)
+
+
+def _refuse_requests(device: int, orphaned: threading.Event) -> None:
+    """The kernel ends only those that the mount had read, and a notification may be waiting for any other."""
+    orphaned.wait()
+    request = mmap.mmap(-1, _REQUEST_BYTES_MAX)
+    with suppress(OSError):  # unmounted
+        while os.readv(device, [request]):
+            write_all(device, OUT_HEADER.pack(OUT_HEADER.size, -errno.ENOTCONN, *_IN_HEADER.unpack_from(request)))
+
+
+def _main(mount: socket.socket, device: int) -> None:
+    """The process outlasts this until all notifications have returned.  Its end is that of the connection."""
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # a service manager sends them to all processes
+        signal.signal(number, signal.SIG_IGN)
+    orphaned = threading.Event()
+    threading.Thread(target=_refuse_requests, args=(device, orphaned), daemon=True).start()
+    while True:
+        notifications, callers, _, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 1)
+        if not notifications:
+            break
+        for caller in callers:  # none if descriptors have run out
+            try:
+                threading.Thread(target=_serve, args=(device, notifications, caller)).start()
+            except RuntimeError:  # or threads
+                os.close(caller)
+    orphaned.set()
+
+
+if __name__ == "__main__":
+    _main(socket.socket(fileno=int(sys.argv[1])), int(sys.argv[2]))
