@@ -40,15 +40,15 @@ class Soak:
         self._latencies_ns = array("Q")
         self._checked = False
 
-    def run(self, seconds: float) -> None:
-        """Raises LocalError for a call that fails, and for files that are not right."""
+    def run(self, seconds: float, rate: int | None = None) -> None:
+        """At most ``rate`` operations a second.  Raises LocalError for a call that fails, and for wrong files."""
         try:
             self._step(f"making {self._files:,} files")
             for made in range(self._files):
                 self._churn.grow()
                 self._tell(f"{made + 1:,} of {self._files:,} files made")
             with yardstick(self._system.scratch) as beside:
-                self._soak(seconds, beside)
+                self._soak(seconds, rate, beside)
             self._step("reading the live files through a new mount")
             remount(self._system, self._options)
             self._churn.check()
@@ -60,7 +60,7 @@ class Soak:
         pids = self._servers.pids()
         return look(pids, self._servers.ask(), list({*processes_of(self._system.directory)} - {*pids, beside.pid}))
 
-    def _soak(self, seconds: float, beside: Yardstick) -> None:
+    def _soak(self, seconds: float, rate: int | None, beside: Yardstick) -> None:
         self._step(f"churning for {seconds / 60:g} min")
         per_part = min(_SAMPLES_PER_PART_MAX, max(1, int(seconds) // PARTS))
         sampler, latencies = Sampler(self._system, self._servers, beside), self._latencies_ns
@@ -70,6 +70,8 @@ class Soak:
         for number in range(1, PARTS * per_part + 1):
             done, until = len(latencies), began + seconds * number / (PARTS * per_part)
             while len(latencies) == done or time.monotonic() < until:
+                if rate is not None:
+                    time.sleep(max(0.0, began + len(latencies) / rate - time.monotonic()))
                 if not (len(latencies) - done) % EVERY:
                     beside.transaction()
                 start = time.perf_counter_ns()

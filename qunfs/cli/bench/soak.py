@@ -23,6 +23,9 @@ def _minutes(value: float) -> float:
 def soak(
     minutes: Annotated[float, typer.Option(callback=_minutes, metavar="N", help="How long files come and go.")] = 10.0,
     files: Annotated[int, typer.Option(min=1, max=1_000_000, metavar="N", help="Live files.")] = 1000,
+    rate: Annotated[
+        int | None, typer.Option(min=1, max=1_000_000, metavar="N", help="At most so many operations a second.")
+    ] = None,
     contents: Annotated[Contents, typer.Option(help="Where the bytes of files are kept.")] = Contents.LOCAL,
     times: Annotated[
         str | None,
@@ -67,7 +70,7 @@ def soak(
                 mount(system, options)
                 run = Soak(system, servers, options, files, view.step, view.progress)
                 try:
-                    run.run(minutes * 60)
+                    run.run(minutes * 60, rate)
                 except (Interrupted, LocalError) as error:
                     cut_short = error
                 one = run.record()

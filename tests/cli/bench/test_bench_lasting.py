@@ -35,6 +35,12 @@ def test_soak_samples_every_process(place, tmp_path, contents, more):
 
 
 @needs_fuse
+def test_soak_keeps_below_its_rate(place):
+    made = result("soak", *SMALL, "--minutes", "0.1", "--rate", "2", "--in", place)
+    assert 6 <= made["operations"] <= 2 * made["samples"][-1]["at_s"] + 2
+
+
+@needs_fuse
 @pytest.mark.parametrize(("end", "code", "said"), [("Ctrl-C", 130, "nothing is left"), ("mount dies", 1, "mnt")])
 def test_a_soak_that_is_cut_short_leaves_what_it_has(place, tmp_path, end, code, said):
     file = tmp_path / "soak.json"
