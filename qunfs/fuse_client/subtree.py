@@ -8,11 +8,11 @@ from typing import Any, Final
 
 import pyfuse3
 
+from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Credentials
 
 _REASONS: Final = {
     nfsstat3.NFS3ERR_NOENT: "does not exist; make it on a mount of the whole tree",
@@ -23,7 +23,7 @@ _REASONS: Final = {
 
 async def find_top(service: MetadataService, subdir: str) -> int:
     """The directory at a path from the root.  Raises LocalError."""
-    obj, path, own = ROOT, "", Credentials(os.getuid(), os.getgid(), tuple(sorted(set(os.getgroups()))))
+    obj, path, own = ROOT, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
     for name in (part for part in subdir.split("/") if part not in ("", ".")):
         found, path = await service.lookup(own, obj, os.fsencode(name)), f"{path}/{name}"
         if found.obj_attributes is None:
