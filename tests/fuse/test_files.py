@@ -9,6 +9,7 @@ import time
 import pytest
 
 from tests.fuse.conftest import in_child, refused
+from tests.support.programs import eventually
 
 
 def test_what_is_written_is_read_back(m):
@@ -268,7 +269,8 @@ def test_files_of_removed_objects_serve_new_ones_unless_they_are_open(m, mount):
     with (m / "open").open("r+b", buffering=0) as file:
         os.unlink(m / "open")
         os.unlink(m / "closed")
-        assert [path.stat().st_size for path in (mount.contents / "spare").iterdir()] == [0]
+        eventually(lambda: os.listdir(mount.contents / "spare") == ["0"])  # when the kernel has forgotten it
+        assert (mount.contents / "spare/0").stat().st_size == 0
         for name in ("a", "b"):
             with (m / name).open("wb", buffering=0) as new:
                 new.truncate(20)
