@@ -9,6 +9,7 @@ import msgpack
 from qunfs.locks.errors import LockLost
 from qunfs.locks.locker import Locker
 from qunfs.objects.locks import FENCED, NO_CLAIM, SETATTR, UNDER
+from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.operation import Answer, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
@@ -32,13 +33,29 @@ class Fence:
         while True:
             await self._admit(call, losses)
             name = self._name_for(call)
-            answer = await self._core.update(call if name is None else _under(name, call))
+            try:
+                answer = await self._core.update(self._held_back(call, losses) if name is None else _under(name, call))
+            except OutcomeUnknown:
+                await self._admit(call, losses)
+                raise
             if answer != NO_CLAIM:
                 await self._admit(call, losses)
                 return answer
             if self._name_for(call) == name:  # or else it was given back meanwhile
                 locker.keepers[call.home].lose()
                 raise LockLost
+
+    def _held_back(self, call: Call, losses: int) -> Call:
+        """No replica checks a claim for it, so the core must not try it again after an outage that has cost one."""
+        locker, uid = self._locker, call.credentials.uid
+
+        def is_admitted() -> bool:
+            try:
+                return locker.admits(uid, call.home) and locker.losses[uid] == losses
+            except LockLost:
+                return False
+
+        return dataclasses.replace(call, only_if=is_admitted)
 
     async def _admit(self, call: Call, losses: int) -> None:
         await self._locker.admit(call.credentials.uid, call.home)

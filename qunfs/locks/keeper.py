@@ -83,11 +83,15 @@ class Keeper:
         self.losers: set[int] = set()
         """Whose writes are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
+        self._vouched = who
+        """The last user for whom the replicas have let this client act."""
         self._others: Sequence[Claim] = ()
         self._probes = Probes()
         self._inherited: tuple[Span, ...] = ()
+        self._spent: tuple[Span, ...] = ()
+        """Of the claim: spans that owners have had their turn with."""
         self._is_alone = self._is_greedy = self._is_removed = self._is_full = False
-        self._must_withdraw = False
+        self._must_withdraw = self._spares_file = False
         self._discards = 0
         """How many are due."""
         self._sight: _Sight | None = None
@@ -137,7 +141,7 @@ class Keeper:
 
     def forbids(self, uid: int, obj: int) -> bool:
         """Whether a loss keeps a user from changing an object."""
-        if uid in self.losers or (obj == self.obj and self.is_discarding()):
+        if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):
             return True
         return any(lock.uid == uid for lock in self.table.lost)
 
@@ -148,8 +152,8 @@ class Keeper:
     def lose(self) -> None:
         """The claim is revoked, or cannot be kept."""
         lost = self.table.lose_all()
-        self.losers |= {lock.uid for lock in lost}
-        self._discards += bool(self.users)
+        if self.users:
+            self._doom({lock.uid for lock in lost})
         self._must_withdraw, self._is_alone, self._inherited = self.claim is not None, False, ()
         self._shared.troubled.add(self)
         self._shared.on_loss(self, lost)
@@ -157,10 +161,15 @@ class Keeper:
 
     def forgive(self, users: set[int]) -> None:
         """Lost locks of these users are unlocked.  A write may have slipped in since the loss."""
+        self._doom(users, spare_file=bool(self.users))  # who have locked it since
+        self.wake()
+
+    def _doom(self, users: set[int], *, spare_file: bool = False) -> None:
+        """Have what they have written discarded, and what anybody has written to this file unless it is spared."""
+        self._spares_file = spare_file and (self._spares_file or not self._discards)
         self.losers |= users
         self._discards += 1
         self._shared.troubled.add(self)
-        self.wake()
 
     def _is_rung(self) -> bool:
         return self._rings_answered < self._rings
@@ -204,6 +213,7 @@ class Keeper:
                 may_pause = await self._step()
             except QunfsError as error:
                 self._refuse(self._free_requests(), NoLocks(f"no lock can be had ({error}); {_REMEDY}"))
+                self._who = self._vouched
                 if self.claim is not None or self._is_rung():
                     await self._runtime.signal().wait(RETRY_S)
                 continue
@@ -260,11 +270,13 @@ class Keeper:
         return self._is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
 
     async def _discard(self) -> None:
-        due, losers = self._discards, set(self.losers)
-        await self._shared.cached.discard(self.obj, losers)
+        due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
+        await self._patiently(lambda: self._shared.cached.discard(obj, losers))
         self._discards -= due
         if not self._discards:
-            self.losers, self.users = set(), set()
+            self.losers = set()
+            if obj:
+                self.users = {lock.uid for lock in self.table.taken()}
 
     # --- its own claim ------------------------------------------------------------------------------------------------
 
@@ -302,7 +314,7 @@ class Keeper:
         queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued)
-        self._is_greedy = bool(wanted) and not self._has_company() and shared.has_room()
+        self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held
         publishing = shared.claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
         view = await self._do(publishing, claim)
         self._is_full = view.status is nfsstat3.NFS3ERR_NOSPC
@@ -317,7 +329,8 @@ class Keeper:
         error = await self._patiently(lambda: self._shared.cached.settle(self.obj, set(self.users)))
         if error is not None:
             self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
-            self.lose()
+            self._doom(self.users)
+            await self._discard()
         if self.claim is None or self._must_withdraw or self._is_removed:
             return False
         if not held:
@@ -329,7 +342,8 @@ class Keeper:
         claim = self.claim
         if claim is None or self._must_withdraw or self._is_removed:
             return
-        gainers = [one for one in self._free_requests() if not one.is_test and covers(claim.held, one.lock.span)]
+        spans = self._unspent(claim)
+        gainers = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
         if not self._is_alone and (gainers or self._has_everything()):
             error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
             if error is not None:
@@ -339,7 +353,12 @@ class Keeper:
                 return
             self._is_alone = self._has_everything()
         if gainers or self._is_alone:
-            self._serve(claim.held, self._runtime.now())
+            self._serve(self._unspent(claim), self._runtime.now())
+            self._spent = claim.held
+
+    def _unspent(self, claim: Claim) -> list[Span]:
+        """What an owner has unlocked goes back before the next gets it, or other lockers could wait for ever."""
+        return [*self._to_hold(), *(span for span in claim.held if span not in self._spent)]
 
     def _has_everything(self) -> bool:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
@@ -382,6 +401,7 @@ class Keeper:
     async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         sent, rings, who = self._runtime.now(), self._rings, self._who
         view = await operation
+        self._vouched = who
         self._shared.bell.vouch(who)
         self._is_removed = view.status is nfsstat3.NFS3ERR_STALE
         known = published or self.claim
@@ -400,7 +420,7 @@ class Keeper:
         """Once the questions that an operation has shown are answered, only later ones can lead to a revocation."""
         for each in (self._sight, sight):
             if each is not None and (self.claim is None or self.claim.answered >= each.asked or self._is_removed):
-                self._confirmed, self._rings_answered = each.sent, each.rings
+                self._confirmed, self._rings_answered = max(self._confirmed, each.sent), each.rings
         self._sight = sight
 
     def _inherit(self, view: View) -> None:
@@ -461,7 +481,7 @@ class Keeper:
             self._probes.asked(asked)
             self._poll_s = POLL_FIRST_S
             for request in requests:
-                request.questions[claim.name] = asked.asked
+                request.questions.setdefault(claim.name, asked.asked)
 
     def _judge(self, request: Request) -> None:
         """End a request that cannot be granted, or a test."""

@@ -11,6 +11,8 @@ SILENCE_S: Final = 20.0
 """After which a claim is revoked.  Its holder has stopped relying on it 5 s before."""
 ASK_AGAIN_S: Final = 5.0
 """How long a waiter goes without a sign of life from the holder."""
+EVASIONS_MAX: Final = 30
+"""A holder that is busy for so many questions is taken to hold all that it claims."""
 _STEP_MAX_S: Final = 1.0
 """Of a longer time without an answer from the replicas no more counts: the holder may have had none either."""
 
@@ -63,4 +65,4 @@ class Probes:
 def is_confirmed(claim: Claim, request: Request) -> bool:
     """Whether a claim's owners really held its spans at some time after a request had come."""
     number = request.questions.get(claim.name)
-    return number is not None and claim.answered >= number and claim.is_exact
+    return number is not None and claim.answered >= number + (0 if claim.is_exact else EVASIONS_MAX)

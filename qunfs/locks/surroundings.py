@@ -46,7 +46,7 @@ class Cached(Protocol):
         """A claim is to shrink: give the replicas what was written to the file, and what these users have written."""
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """A claim is lost: drop the same."""
+        """A claim is lost, or that has failed: drop the same.  With ``obj`` 0, only what the users have written."""
 
     def has_removed(self, obj: int) -> bool:
         """Whether it was this front end that took the file's last name."""

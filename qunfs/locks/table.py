@@ -28,7 +28,7 @@ class Request:
     obstacle: Lock | None = None
     error: OSError | None = None
     questions: dict[bytes, int] = field(default_factory=dict)
-    """By claim, the number of a question that was put after this request had come."""
+    """By claim, the number of the first question that was put after this request had come."""
 
     def end(self, obstacle: Lock | None = None, error: OSError | None = None) -> None:
         self.is_done, self.obstacle, self.error = True, obstacle, error

@@ -7,7 +7,7 @@ import pytest
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.group import Group, as_member
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused
+from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.lease import new_lease
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
@@ -62,6 +62,21 @@ def test_members_run_in_order(client: Actor) -> None:
     tickets = client.queue(FILE, chmod(FILE, 0o600), chmod(FILE, 0o640))
     assert [client.reply(ticket).attributes(FILE).mode for ticket in tickets] == [0o600, 0o640]
     assert client.mode_of(FILE) == 0o640
+
+
+def test_a_group_waits_for_the_conditions_of_all(client: Actor) -> None:
+    answers = iter([False, False, True, True])
+    tickets = client.queue(FILE, chmod(FILE, 0o600), replace(chmod(FILE, 0o640), only_if=lambda: next(answers)))
+    assert all(client.reply(ticket).ok for ticket in tickets)
+    assert list(answers) == []
+    for ticket in client.queue(FILE, chmod(FILE, 0o400), replace(chmod(FILE, 0o444), only_if=lambda: False)):
+        with pytest.raises(OutcomeUnknown):
+            client.reply(ticket)
+    assert (client.counters["groups"], client.mode_of(FILE)) == (2, 0o640)
+
+
+def test_a_condition_stays_under_a_lease() -> None:
+    assert replace(chmod(FILE, 0o600), only_if=bool).under(new_lease(1, b"tag", 1)).only_if is bool
 
 
 def test_no_member_overtakes_on_another_object(client: Actor) -> None:

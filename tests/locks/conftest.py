@@ -13,6 +13,7 @@ from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -46,6 +47,10 @@ class Link:
         await self._pass()
         if self.refusal:
             raise self.refusal
+        if call.only_if and not call.only_if():
+            await trio.sleep(5)
+            if not call.only_if():
+                raise OutcomeUnknown
         answer = await self.core.update(call)
         await self._pass()
         return answer

@@ -195,7 +195,8 @@ class LocalQu:
         """Fail with the method's own exception where replicas would answer BAD_ARGUMENT."""
         if execution.code is Code.BAD_ARGUMENT:
             argument = msgpack.unpackb(operation.argument, use_list=False)
-            context = Context(operation.objects, argument, operation.credentials, operation.client_time)
+            caller = operation.credentials, operation.client_time, operation.lease
+            context = Context(operation.objects, argument, *caller)
             method.body(self.state.views(operation.objects), context)
         assert execution.code in (Code.OK, Code.FAILED), f"{operation.method}: {execution.code.name}"
 

@@ -1,6 +1,6 @@
 """Several calls as one update (docs/internals/protocol.md, "Groups")."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgpack
@@ -38,6 +38,8 @@ class Group:
         self.members: Final[list[Operation]] = []
         self.types: Final[dict[int, str]] = {}
         self.fresh: Final[set[int]] = set()
+        self.conditions: Final[list[Callable[[], bool]]] = []
+        """Of its members: see ``Call.only_if``."""
         self._bytes = 0
 
     def add(self, member: Operation, fresh: frozenset[int]) -> bool:
@@ -68,7 +70,11 @@ class Group:
             session=session,
             sequence=sequence,
             since=first.client_time or 1,
+            only_if=self._all_hold if self.conditions else None,
         )
+
+    def _all_hold(self) -> bool:
+        return False not in [only_if() for only_if in self.conditions]
 
 
 def may_create(context: ClientContext) -> bool:
@@ -96,6 +102,7 @@ def update_together(context: ClientContext, group: Group) -> Running:
     except NoRoom as error:
         no_room = error
     rest = _needing_no_room(context.registry, group.members)
+    rest.conditions.extend(group.conditions)
     results: list[bytes | QunfsError] = []
     if rest.members:
         answer = yield from update(context, rest.call(GROUP), queued=True)

@@ -426,7 +426,10 @@ class Client:
             return False
         if call.fresh and not may_create(self._context):
             return False
-        return self._is_admitted(call) and group.add(as_member(call, self.wall_ns), call.fresh)
+        joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns), call.fresh)
+        if joins and call.only_if is not None:
+            group.conditions.append(call.only_if)
+        return joins
 
     def _is_admitted(self, call: Call) -> bool:
         """Replicas refuse a whole group for one member's credentials, so a user's first update goes alone."""

@@ -1,5 +1,6 @@
 """Updates: a METHOD until it is accepted, repairs in between (Figure 3, ``c_increment``, lines 300-307)."""
 
+from collections.abc import Callable
 from typing import Final
 
 from qunfs.protocol.client.contention import got_on, lost
@@ -28,6 +29,9 @@ _NO_ROOM: Final = "the disks of the replicas are full: free space there"
 _CLOCK_DIGITS: Final = 20
 _QUICK_TRIES: Final = 2
 """Attempts before the first back-off.  The first often fails only because the cached histories are stale."""
+_HOLD_S: Final = 0.05
+_HOLDS_MAX: Final = 100
+"""An update that is held back holds up those behind it, for which its caller may be waiting."""
 
 
 def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
@@ -65,6 +69,10 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
             prepared = None if closed else context.planner.method(operation, frozenset(), 0, live)
             if prepared is None:
                 continue
+        only_if = call.only_if
+        if only_if is not None and not only_if():
+            yield from _hold_until(only_if)
+            continue
         if not sent_ns or operation.client_time < sent_ns:  # the clock may have been set back
             sent_ns = operation.client_time
         everyone = call.everyone or (retries is not None and retries.asks_everyone())
@@ -107,6 +115,15 @@ def update(context: ClientContext, call: Call, queued: bool = False) -> Running:
         pause = retries.failed(phase, live)
         if pause is not None:
             yield pause
+
+
+def _hold_until(only_if: Callable[[], bool]) -> Running:
+    """Attempts that were sent need no stopping: they fail once anybody else has changed their objects."""
+    for _ in range(_HOLDS_MAX):
+        yield Pause(_HOLD_S)
+        if only_if():
+            return
+    raise OutcomeUnknown("an update was given up because the locks of its user are in doubt: look before you repeat it")
 
 
 class _Retries:

@@ -510,6 +510,8 @@ class Call:
     """For an update that the caller has numbered: no process has sent it before."""
     since: int = 1
     """With them: a time, in ns of the wall clock, that all those processes give; best just before the first sends."""
+    only_if: Callable[[], bool] | None = None
+    """For updates: asked before each attempt, which waits a few seconds for a yes.  OutcomeUnknown if none comes."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""
@@ -527,6 +529,7 @@ class Call:
             self.version,
             self.time,
             lease,
+            only_if=self.only_if,
         )
 
 
