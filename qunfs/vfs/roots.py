@@ -38,7 +38,9 @@ _PATIENCE: Final = 4
 """Attempts that an append loses before it asks the winners for a pause."""
 _WISHED_ATTEMPTS: Final = 4
 """For how many."""
-_WISH_MAX_S: Final = 10.0
+_WISHES_S: Final = {271_828 + step: 10.0 / 2**step for step in range(10)}
+"""The pauses that it can ask for, by the nanoseconds within the millisecond of an mtime."""
+_MS: Final = 1_000_000
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 """A larger commit is part of a stream, and would only push other blocks out of the cache."""
 
@@ -184,7 +186,7 @@ class Roots:
                     basis.ctime = wcc.after.ctime
                 await self._let_others_commit(file.object, self._files.cache.now() - asked)
                 if lost < _PATIENCE and wcc.before is not None:  # else the wish may be its own
-                    await _grant_wish(wcc.before.mtime - wcc.before.ctime)
+                    await _grant_wish(wcc.before.mtime, wcc.before.ctime)
                 return
             if status is not nfsstat3.RETRY:
                 self._files.check(status, file.object)
@@ -262,13 +264,14 @@ class Roots:
     async def _wish_for_pause(self, file: OpenFile, attempt_s: float) -> None:
         """A large append stores all its blocks anew at each attempt, and no regular pause is long enough for that.
 
-        So it sets the mtime to when it expects to be done.  Whoever commits next sees that, and waits so long.
+        So it sets the mtime to now, with last digits that stand for a pause.  Whoever commits next sees that.
         """
         now = max(self._files.now_ns(), WALL.after(file.known.ctime))
-        done = now + int(1e9 * min(_WISHED_ATTEMPTS * attempt_s, _WISH_MAX_S))
+        digits = min(_WISHES_S, key=lambda each: abs(_WISHES_S[each] - _WISHED_ATTEMPTS * attempt_s))
+        mtime = now + (digits - now) % _MS
         owner = Credentials(file.known.uid, file.known.gid)  # nobody else may choose a time
         with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-            await self._service.setattr(owner, file.object, sattr3(mtime=done, when=now))
+            await self._service.setattr(owner, file.object, sattr3(mtime=mtime, when=mtime + 1))
 
     async def _let_others_commit(self, obj: int, taken_s: float) -> None:
         count = self._commits.get(obj, 0) + 1
@@ -277,8 +280,8 @@ class Roots:
             await trio.sleep(min(_YIELD_COMMITS * taken_s, _YIELD_MAX_S))
 
 
-async def _grant_wish(ahead_ns: int) -> None:
-    """A time that is further ahead was set by a program."""
-    if 0 < ahead_ns <= _WISH_MAX_S * 1e9:
+async def _grant_wish(mtime: int, ctime: int) -> None:
+    """A plain write leaves both times equal.  Of other times, one in 100,000 looks like a wish and costs a pause."""
+    if mtime < ctime and (pause_s := _WISHES_S.get(mtime % _MS)):
         with contextlib.suppress(OperationGivenUp), may_give_up():  # the commit is done
-            await trio.sleep(ahead_ns / 1e9)
+            await trio.sleep(pause_s)

@@ -234,6 +234,7 @@ async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_cl
     async def loop(one):
         while True:
             await one.put(obj, b".", flags=APPEND)
+            assert (await one.service.getattr(ALICE, obj)).obj_attributes.mtime < one.files.now_ns() + 20_000_000
 
     blocks.put, slow.files.cache.now = timed, trio.current_time
     for _ in range(loops):
