@@ -13,7 +13,7 @@ from qunfs.blocks.vault import Vault
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.appending import report_whole
 from qunfs.vfs.contents import ContentStore
@@ -108,7 +108,7 @@ class ReplicatedContents:
                 raise StatusError(nfsstat3.NFS3ERR_STALE)
             draft = self._roots.draft_of(file)
             if draft.appended_from is not None and offset + size > draft.appended_from:
-                await self._place_appends(file)
+                await report_whole(file, self._reports)  # if they moved, a follower would miss bytes and repeat others
             self._ahead.reading(file.object, draft, offset, size)
             try:
                 data = await self._read(handle, draft, offset, size)
@@ -118,15 +118,6 @@ class ReplicatedContents:
         if not handle.keeps_atime:
             self._files.accessed(file.known)
         return data
-
-    async def _place_appends(self, file: OpenFile) -> None:
-        """Commit them before they are read: a follower would see some bytes twice and miss others if they moved."""
-        try:
-            await report_whole(file, self._reports)
-        except OperationGivenUp:
-            raise
-        except _FAILURES:  # a full disk is the writer's concern, and must not hide a log
-            pass
 
     async def _read(self, handle: Handle, draft: Draft, offset: int, size: int) -> bytes:
         base = draft.base

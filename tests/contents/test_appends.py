@@ -76,13 +76,16 @@ async def test_what_a_follower_has_read_stays_where_it_is(mount):
     assert await two.get(obj) == seen + b"last;" == b"old;first;mine;last;"
 
 
-async def test_a_full_disk_does_not_hide_a_log(mount, blocks):
+async def test_an_append_that_cannot_be_committed_cannot_be_read_yet(mount, blocks):
     one = mount()
-    _, handle = await appending_to(one)
+    obj, handle = await appending_to(one)
     blocks.is_full = True
-    assert await one.io.read(handle, 0, 99) == b"old;mine;"
+    assert await one.io.read(handle, 0, 4) == b"old;"
     with pytest.raises(OSError, match="full"):
-        await one.io.flush(handle)
+        await one.io.read(handle, 0, 99)
+    blocks.is_full = False
+    await mount().put(obj, b"x;", flags=APPEND)
+    assert await one.io.read(handle, 4, 99) == b"x;mine;"
 
 
 def hold_answer(one):
