@@ -28,8 +28,8 @@ class Size:
     """Counts what it hears."""
     is_read: bool = False
     """Whether it has read pages since an append last had them dropped."""
-    appender: int = 0
-    """The thread of the last append that it may have cut."""
+    appender: tuple[int, bytes] = (0, b"")
+    """The thread of the last append that it may have cut, and which of its calls that was."""
 
     def lower(self, size: int) -> None:
         """It may take this size."""

@@ -11,6 +11,7 @@ Dropping pages waits for reads under way and writes dirty ones.  So no file's lo
 import errno
 import mmap
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import pyfuse3
@@ -23,8 +24,8 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 
-_FULL_BYTES: Final = 255 * mmap.PAGESIZE
-"""A request has at most 256 pages, of which the first may be nearly empty."""
+_FULL_BYTES: Final = 128 * mmap.PAGESIZE
+"""A request has at most 256 pages.  The first and last of each buffer may be nearly empty, so this allows for 64."""
 
 
 def is_direct(handle: Handle) -> bool:
@@ -107,9 +108,9 @@ class KernelPages:
         file, direct = handle.file, handle.is_direct
         appends = self._kernel.is_append(file, offset, flags)
         halved = appends and may_be_halved(offset, len(data), direct=direct)
-        written = await self._layer.write(handle, offset, data, appends=appends, halved=halved, mapped=mapped)
         if halved:
-            self._kernel.size_of(file.object).appender = thread
+            await self._before_part(handle, thread)
+        written = await self._layer.write(handle, offset, data, appends=appends, halved=halved, mapped=mapped)
         if direct and file.handles > 1 and (had := self._kernel.size_of(file.object)).is_read:
             had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
             with self._kernel.waiting(handle):
@@ -118,8 +119,27 @@ class KernelPages:
                 await self._drop(file)
         return written
 
+    async def _before_part(self, handle: Handle, thread: int) -> None:
+        """No length shows an end in a stream of large appends.  But that a request belongs to another call does."""
+        file, had = handle.file, self._kernel.size_of(handle.file.object)
+        before, had.appender = had.appender, (thread, _writes_of(thread))
+        if before != had.appender and file.replicated is not None and (part := file.replicated.halved) is not None:
+            is_awaited = part.statistics().tasks_waiting
+            note_append(file, False)
+            if is_awaited:
+                with self._kernel.waiting(handle):
+                    await self._layer.catch_up(file)
+
     def returned(self, file: OpenFile, thread: int) -> None:
         """A thread closes a file, so no more is going to come of its last write."""
         is_halved = file.replicated is not None and file.replicated.halved is not None
-        if is_halved and thread and self._kernel.size_of(file.object).appender == thread:
+        if is_halved and thread and self._kernel.size_of(file.object).appender[0] == thread:
             note_append(file, False)
+
+
+def _writes_of(thread: int) -> bytes:
+    """Changes whenever a write(2) of a thread returns, if this process may see that."""
+    try:
+        return Path(f"/proc/{thread}/task/{thread}/io").read_bytes().partition(b"syscw")[2].partition(b"\n")[0]
+    except OSError:
+        return b""

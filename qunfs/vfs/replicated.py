@@ -158,6 +158,8 @@ class ReplicatedContents:
             self._held = sum(each.draft.held for each in self._files.all() if each.draft is not None)
             if self._held < HELD_MAX // 2:
                 break
+            if other.replicated is not None and other.replicated.halved is not None and self._held < 2 * HELD_MAX:
+                continue
             try:
                 await self._spill(other)
             except StatusError:  # about that file alone, whose writer is going to hear of it

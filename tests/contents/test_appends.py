@@ -161,13 +161,15 @@ async def test_an_outcome_that_stays_unknown_is_an_error_and_not_repeated(mount)
     assert await one.get(obj) == b"old;mine;"
 
 
-@pytest.mark.parametrize("cause", ["close", "read", "memory"])
+@pytest.mark.parametrize("cause", ["close", "read", "memory", "all memory"])
 async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mount, nursery, monkeypatch, cause):
     one, two = mount(), mount()
     obj, handle = await appending_to(one)
     await one.io.write(handle, 0, b"half", halved=True)
     if cause == "memory":
         monkeypatch.setattr(replicated, "FILE_HELD_MAX", handle.file.draft.weight)
+    elif cause == "all memory":
+        monkeypatch.setattr(replicated, "HELD_MAX", handle.file.draft.held)
     else:
         nursery.start_soon(*{"close": (one.io.flush, handle), "read": (one.io.read, handle, 0, 99)}[cause])
     await trio.sleep(appending.NEXT_PART_S / 2)

@@ -2,13 +2,17 @@
 
 import errno
 import os
+import threading
 
 import pyfuse3
 import pytest
+import trio.testing
 
+from qunfs.fuse_client import kernel_pages
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
+from qunfs.vfs import appending, replicated
 from tests.contents.conftest import ALICE
 
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -70,3 +74,24 @@ async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mou
         await pages.read(reader, 0, 4096)
     assert raised.value.errno == errno.ESTALE
     assert await pages.read(reader, 0, 4096) == b"x"
+
+
+@pytest.mark.parametrize("cause", ["memory", "reader"])
+async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
+    one, part, sizes = mount(), bytes(kernel_pages._FULL_BYTES), set()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    monkeypatch.setattr(appending, "NEXT_PART_S", 1000)
+    monkeypatch.setattr(appending, "_PARTS_MAX", 5)
+    if cause == "memory":
+        monkeypatch.setattr(replicated, "FILE_HELD_MAX", 2 * len(part))
+    for number in range(9):
+        if number % 3 == 0:
+            with open(os.devnull, "wb", buffering=0) as null:  # noqa: ASYNC230 - a write(2) of this thread returns
+                null.write(b".")
+        await pages.write(log, log.file.size, part, APPEND, threading.get_native_id(), mapped=False)
+        if cause == "reader" and number == 0:
+            nursery.start_soon(one.io.read, reader, 0, 99)
+        await trio.testing.wait_all_tasks_blocked()
+        sizes.add((log.file.known.size - len(b"old")) / len(part))
+    assert {0, 3} <= sizes <= {0, 3, 6}
