@@ -94,7 +94,7 @@ class QunfsOperations(pyfuse3.Operations):
         ``top`` is the directory that is mounted.
         """
         super().__init__()
-        self._service = service
+        self._service, self._top = service, top
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
         self._writers: dict[OpenFile, set[int]] = {}
@@ -405,9 +405,11 @@ class QunfsOperations(pyfuse3.Operations):
         await self._directory_reader.readdir(self._listings[fh], start_id, token)
 
     @handler
-    async def fsyncdir(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - names are sent either way
+    async def fsyncdir(self, fh: int, datasync: bool) -> None:
+        """SQLite's fdatasync, at each transaction, wants only the names."""
+        is_below = partial(self._attributes.places.may_be_below, self._listings[fh].object, self._top)
         with interruptible(current.thread, True):
-            await self._layer.sync_all()
+            await (self._gathering.sync() if datasync else self._layer.sync_all(is_below))
 
     @prompt_handler
     def releasedir(self, fh: int) -> None:

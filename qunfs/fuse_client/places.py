@@ -116,6 +116,15 @@ class Places:
         """Whether the kernel may have a name of an object for which there was no room here."""
         return obj not in self._of and self._incomplete_until > self._now()
 
+    def may_be_below(self, directory: int, top: int, obj: int) -> bool:
+        """False only if all names of an object that the kernel has had lead to ``top`` without that directory."""
+        reached = [obj]
+        for each in reached:
+            if each == directory or (each != top and each not in self._of):
+                return True
+            reached += {place.directory for place in self.of(each)}.difference(reached)
+        return top not in reached
+
     def above(self, objects: Iterable[int]) -> list[Place]:
         """All names that the kernel may have taken from its cache on its way to these objects."""
         now, found = self._now(), []

@@ -69,8 +69,8 @@ class FileLayer:
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._mapped: set[OpenFile] = set()
         """Replicated files to which pages of a mapping have come, while they are open."""
-        self._has_untold_loss = False
-        """Whether such pages could not be committed, until :meth:`sync_all` has told it."""
+        self._untold: set[int] = set()
+        """Those of which such pages could not be committed, until :meth:`sync_all` has told it."""
         self.locker: Locker | None = None
 
     def statvfs(self) -> os.statvfs_result:
@@ -160,8 +160,8 @@ class FileLayer:
             if old is not None:
                 os.close(old)
             if was_dirty and not file.dirty:
-                file.lost = nfsstat3.NFS3ERR_REMOTE
-                self._files.losses.note(file.object, StatusError(file.lost))
+                file.lose_writes(nfsstat3.NFS3ERR_REMOTE)
+                self._files.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
 
     async def _claim_if_empty(self, file: OpenFile, credentials: Credentials) -> bool:
         while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
@@ -308,7 +308,7 @@ class FileLayer:
             return await writing
         except _FAILURES as error:
             self._files.losses.note(file.object, error)
-            self._has_untold_loss = True
+            self._untold.add(file.object)
             raise
 
     async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
@@ -399,29 +399,42 @@ class FileLayer:
         await self.report(file)
         file.synced = changes
 
-    async def sync_all(self) -> None:
-        """fsync(2) of a directory: the same for every file of the mount.  One that fails does not keep others back."""
-        failure: Exception | None = None
+    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
+        """fsync(2) of a directory: the same for the files that it ``covers``.  One that fails keeps no other back.
+
+        What is lost for good is told once, or a database beside that file would fail for ever.
+        """
+        failures: list[Exception] = []
         for file in self._files.all():
-            try:
-                if file.users and file.synced != file.changes and not file.removed:
-                    with self._files.using(file.object):
-                        await self._make_durable(file)
-                if file.lost is not None:  # which its writer is still to hear
-                    failure = failure or StatusError(file.lost)
-            except OperationGivenUp:
-                raise
-            except _FAILURES as error:
-                failure = failure or error
+            if file.users and not file.removed and file.changes not in (file.synced, file.told) and covers(file.object):
+                failures += await self._sync_for_directory(file)
+            if file.lost is not None and file.is_loss_new and not file.removed and covers(file.object):
+                file.is_loss_new = False
+                failures.append(StatusError(file.lost))
         try:
-            await self._store.syncing.sync_all()  # closed ones
+            await self._store.syncing.sync_all(covers)  # closed ones
         except OSError as error:
-            failure = failure or error
+            failures.append(error)
         await self._gathering.sync()
-        if self._has_untold_loss:
-            failure, self._has_untold_loss = failure or StatusError(nfsstat3.NFS3ERR_IO), False
-        if failure is not None:
-            raise failure
+        if lost := set(filter(covers, self._untold)):
+            self._untold -= lost
+            failures.append(StatusError(nfsstat3.NFS3ERR_IO))
+        if failures:
+            raise failures[0]
+
+    async def _sync_for_directory(self, file: OpenFile) -> list[Exception]:
+        changes = file.changes
+        try:
+            with self._files.using(file.object):
+                await self._make_durable(file)
+        except OperationGivenUp:
+            raise
+        except _FAILURES as error:
+            is_elsewhere = isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_REMOTE
+            if is_elsewhere or file.object in self._store.syncing.failed:
+                file.told = changes
+            return [error]
+        return []
 
     async def sync(self, file: OpenFile) -> None:
         """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
@@ -462,7 +475,7 @@ class FileLayer:
                 is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
                 self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL)
                 if handle.file in self._mapped:  # no close(2) has told it
-                    self._has_untold_loss = True
+                    self._untold.add(handle.file.object)
             raise
         finally:
             if handle.file.handles == 1:

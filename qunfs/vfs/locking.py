@@ -128,7 +128,7 @@ class FileLocks:
             state.draft.begin_at(state.draft.base)
             self._files.kernel.misplaced(file)
             self._files.losses.note(file.object, LockLost())
-            file.dirty, file.lost = False, nfsstat3.NFS3ERR_IO
+            file.lose_writes(nfsstat3.NFS3ERR_IO)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
         """The locked file, last, and those that its users have written."""

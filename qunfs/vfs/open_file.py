@@ -116,10 +116,14 @@ class OpenFile:
     """Whether it has had a handle by which a mapping can write."""
     synced: int = 0
     """The number of the last change that an fsync has covered."""
+    told: int = -1
+    """That of the last change of which an fsync of a directory has told that it cannot be saved."""
     appended_from: int | None = None
     """Of local contents whose unreported changes are all appends: where those begin."""
     lost: nfsstat3 | None = None
     """Why writes were dropped, until a writer has heard of it."""
+    is_loss_new: bool = False
+    """Whether no fsync of a directory has told that either."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
@@ -168,6 +172,10 @@ class OpenFile:
         if self.local.cut and fd is not None and not self.dirty and os.fstat(fd).st_size > self.known.size:
             with suppress(OSError):  # as long as the disk is read-only
                 shorten(fd, self.object, self.known.size, self.known.ctime)
+
+    def lose_writes(self, status: nfsstat3) -> None:
+        """Those that were not reported are dropped."""
+        self.dirty, self.lost, self.is_loss_new = False, status, True
 
     def lose_contents(self) -> None:
         """The contents are another store's now: what was written here counts no more."""

@@ -244,8 +244,8 @@ class Roots:
         log.error("object %x: its last appends may or may not have arrived, and are not repeated", file.object)
         state = self.state_of(file)
         state.draft.begin_at(state.draft.base)
-        file.dirty, file.lost = False, nfsstat3.NFS3ERR_IO
-        self._files.losses.note(file.object, StatusError(file.lost))
+        file.lose_writes(nfsstat3.NFS3ERR_IO)
+        self._files.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_IO))
         self._files.cache.forget(file.object)
         self._kernel.misplaced(file)
 

@@ -22,6 +22,8 @@ CHECKPOINT_S: Final = 30.0
 """How often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
 _ONE_BY_ONE_MAX: Final = 32
 """For more files and folders the whole file system is synced, which also waits for what others have written there."""
+_CHOSEN_MAX: Final = 1024
+"""Of more, all are synced once: choosing among them would take long at every call."""
 _REST_S: Final = 0.02
 """Between two rounds of files that are synced soon, so that a loop of rewrites does not keep the disk busy."""
 
@@ -78,12 +80,17 @@ class Syncing:
         if obj in self.failed:
             raise OSError(errno.EIO, "the disk has lost earlier writes; write the file anew")
 
-    async def sync_all(self) -> None:
-        """Make all durable.  Raises OSError, and does so once for each file of which the disk has lost writes."""
-        if parts := list(self._unsynced):
+    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
+        """Make the contents durable that it ``covers``.  Raises OSError; once for each of which writes are lost."""
+        parts = list(self._unsynced)
+        if len(parts) <= _CHOSEN_MAX:
+            objects = [part for part in parts if isinstance(part, int) and covers(part)]
+            parts = list({part for obj in objects for part in (obj, *self._folders_of(obj))})
+        if parts:
             await self._covering(parts, partial(self._sync_many, parts))
-        is_news, self._told = not self.failed <= self._told, set(self.failed)
-        if is_news:
+        news = set(filter(covers, self.failed - self._told))
+        self._told = (self._told & self.failed) | news
+        if news:
             raise OSError(errno.EIO, "the disk has lost writes; the log names the files")
 
     def _folders_of(self, obj: int) -> list[Part]:

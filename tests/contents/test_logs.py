@@ -117,9 +117,19 @@ def test_what_was_mapped_is_there_when_its_name_is(paths, renamed):
         assert is_right
 
 
-def test_a_sync_of_a_directory_commits_open_files(paths):
-    here, there = paths
-    with opened(here, APPEND) as fd, opened(here.parent, os.O_RDONLY) as directory:
-        os.write(fd, b"data")
-        os.fsync(directory)
-        assert there.read_bytes() == b"data"
+@pytest.mark.parametrize(
+    ("sync", "name", "seen"),
+    [(os.fsync, "..", b"data"), (os.fsync, "a", b"data"), (os.fsync, "c", b""), (os.fdatasync, "a", b"")],
+)
+def test_a_sync_of_a_directory_commits_the_open_files_below_it(paths, sync, name, seen):
+    here, there = (path.with_suffix(".d") for path in paths)
+    for made in ("a/b", "c"):
+        (here / made).mkdir(parents=True)
+    with opened(here / "a/b/f", APPEND | os.O_CREAT) as fd, opened(here / name, os.O_RDONLY) as directory:
+        for _ in range(3):  # the regular commit may come between
+            os.ftruncate(fd, 0)
+            os.write(fd, b"data")
+            sync(directory)
+            if (found := (there / "a/b/f").read_bytes()) == seen or seen:
+                break
+        assert found == seen

@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
 from tests.vfs.test_both_kinds import at_replicas
 
@@ -27,6 +28,46 @@ async def test_a_directorys_sync_commits_every_open_file(start):
     assert await sizes(one, handles) == [4, 4]
 
 
+async def test_it_leaves_files_elsewhere_alone(start):
+    one = start()
+    below, _ = handles = await two_written(one)
+    await one.io.sync_all(lambda obj: obj == below.file.object)
+    assert await sizes(one, handles) == [4, 0]
+
+
+async def test_closed_ones_too(mount):
+    one = mount(replicated=False)
+    below, _ = handles = await two_written(one)
+    for handle in handles:
+        await one.io.release(handle)
+    await one.io.sync_all(lambda obj: obj == below.file.object)
+    assert [one.store.syncing.is_unsynced(handle.file.object) for handle in handles] == [False, True]
+
+
+async def test_it_fails_as_long_as_writes_wait_that_may_yet_be_stored(mount, blocks):
+    one = mount()
+    handles = await two_written(one)
+    blocks.is_full = True
+    for _ in range(2):
+        with pytest.raises(OSError, match="full"):
+            await one.io.sync_all()
+    blocks.is_full = False
+    await one.io.sync_all()
+    assert await sizes(one, handles) == [4, 4]
+
+
+async def test_it_tells_once_of_dropped_writes_although_their_writer_goes_on(mount):
+    one = mount()
+    handle, _ = await two_written(one)
+    handle.file.lose_writes(nfsstat3.NFS3ERR_IO)
+    with pytest.raises(StatusError, match="NFS3ERR_IO"):
+        await one.io.sync_all()
+    await one.io.write(handle, 0, b"more")
+    await one.io.sync_all()
+    with pytest.raises(StatusError, match="NFS3ERR_IO"):
+        await one.io.flush(handle)
+
+
 async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, monkeypatch):
     one, synced = mount(replicated=False), []
     bad, good = handles = await two_written(one)
@@ -38,8 +79,12 @@ async def test_it_syncs_local_contents_once_and_goes_on_behind_a_failure(mount, 
 
     monkeypatch.setattr(os, "fsync", fsync)
     for _ in range(2):
+        await one.io.write(bad, 0, b"data")
         with pytest.raises(OSError, match="Errno 5"):
             await one.io.sync_all()
+        await one.io.sync_all()
+    with pytest.raises(OSError, match="Errno 5"):
+        await one.io.fsync(bad)
     assert synced.count(good.file.local.fd) == 1
     assert await sizes(one, handles) == [0, 4]
 
@@ -71,6 +116,7 @@ async def test_it_tells_of_mapped_pages_that_were_lost_behind_the_close(mount, b
     with pytest.raises(OSError, match="full"):
         await one.io.release(first)
     blocks.is_full = False
+    await one.io.sync_all(lambda obj: obj != first.file.object)
     with pytest.raises(StatusError, match="NFS3ERR_IO"):
         await one.io.sync_all()
     await one.io.sync_all()
