@@ -18,6 +18,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import (
     ContentStore,
     Stamp,
+    is_cut,
     is_marked,
     is_writable,
     mark,
@@ -33,7 +34,7 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.recovery import Found, compare, size_of
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.tails import note_append
+from qunfs.vfs.tails import note_append, note_overwrite
 
 log = logging.getLogger(__name__)
 
@@ -94,13 +95,17 @@ class LocalContents:
         fd, known = self._store.open(file.object), file.known
         try:
             found, size = compare(self._store, known, fd)
-            if fd is not None and is_writable(fd) and (found is Found.BEHIND or size < size_of(fd)):
-                self._syncing.changed(file.object)
-                if found is not Found.BEHIND:  # zeros in the place of an append
+            if fd is None or found in (Found.AS_TOLD, Found.DAMAGED) or not is_writable(fd):
+                return fd, found
+            status = os.fstat(fd)
+            if found is not Found.BEHIND:
+                if size < status.st_size or is_cut(status):  # zeros in the place of an append, or a void note
+                    self._syncing.changed(file.object)
                     mark(fd)
                     os.ftruncate(fd, size)
-                    return fd, found
-                if size < size_of(fd):
+            else:
+                self._syncing.changed(file.object)
+                if size < status.st_size:
                     log.warning("object %x: a mount ended before it had truncated the contents; doing it", file.object)
                     shorten(fd, file.object, size, known.ctime)
                 unmark(fd)
@@ -183,7 +188,9 @@ class LocalContents:
                 file.local.marked, file.local.cut = True, False
             try:
                 end = write_all(fd, data, offset)
-                if offset == end and not file.removed:
+                if offset < end:
+                    note_overwrite(fd, end, offset, data)
+                elif offset == end and not file.removed:
                     note_append(fd, file.object, self._syncing.ends.setdefault(file.object, end), offset, data)
             finally:
                 file.note_change(handle.credentials, self._files.now_ns())
@@ -309,6 +316,9 @@ class LocalContents:
             ):  # it is closed if the file was removed and is another store's
                 self._cut(file, file.local.fd, size, who)
             file.settle(changes)
+            if 0 < size < before:  # after a power cut, a lost truncation would look like a lost rewrite
+                with suppress(OSError):  # it is done, and the next fsync tells
+                    await self.sync(file)
 
     async def _report_before_cut(self, file: OpenFile, size: int) -> None:
         """The note of a cut cannot tell an end that is to go from unreported writes, so there must be none."""

@@ -12,7 +12,7 @@ import time
 import uuid
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
 from qunfs.nfs.types import fattr3
@@ -22,6 +22,19 @@ log = logging.getLogger(__name__)
 NAME: Final = "power.json"
 _FORMAT: Final = 1
 _SPANS_MAX: Final = 64
+_RENAMING_NS: Final = 60_000_000_000
+"""Between writing the note and giving it its name, at most."""
+
+
+class Span(NamedTuple):
+    """Of a cut, in nanoseconds."""
+
+    since: int
+    """When all was last synced."""
+    until: int
+    """When the folder was opened again."""
+    saved: int
+    """The last time that contents were made or removed, as far as the disk knew.  It saves such changes in order."""
 
 
 def boot_id() -> str:
@@ -49,8 +62,7 @@ class PowerCuts:
 
     def __init__(self, folder: Path) -> None:
         self._path, self._cache = folder / NAME, _cache_id(folder)
-        self.spans: list[tuple[int, int]] = []
-        """For each cut, from the last time when all was synced until the folder was opened again, in nanoseconds."""
+        self.spans: list[Span] = []
         self.was_left_synced = False
         """Whether the last mount is known to have ended in order."""
         self.is_new = False
@@ -66,12 +78,14 @@ class PowerCuts:
         note = json.loads(read_small(self._path))
         if note["format"] != _FORMAT:
             raise ValueError("another release has made it")
-        if note["inode"] != self._path.stat().st_ino:  # a copy of a folder lacks writes for another reason
-            return
-        spans = [(int(since), int(until)) for since, until in note["cuts"]]
+        status = self._path.stat()
+        if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
+            return  # a copy of a folder, or one that was put back, lacks writes for another reason
+        spans = [Span(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
         if not self.was_left_synced and note["cache"] != self._cache:
-            spans.append((int(note["since"]), time.time_ns()))
+            saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
+            spans.append(Span(int(note["since"]), time.time_ns(), saved))
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 
@@ -87,15 +101,16 @@ class PowerCuts:
                 os.fsync(file.fileno())
         sync_directory(self._path.parent)
 
-    def may_have_struck(self, told: fattr3, contents: os.stat_result | None) -> bool:
-        """Whether a file was changed shortly before a cut, and its contents, if it has any, have been left alone since.
+    def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[Span]:
+        """The cuts shortly before which a file was changed, and since which its contents have been left alone.
 
         A rename moves the ctime out of the span and utimes(2) the mtime, so any of the times will do.
         """
         times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
-        return any(
-            since <= told.ctime
-            and (contents is None or contents.st_ctime_ns < until)
-            and any(since <= each < until for each in times)
-            for since, until in self.spans
-        )
+        return [
+            span
+            for span in self.spans
+            if span.since <= told.ctime
+            and (contents is None or contents.st_ctime_ns < span.until)
+            and any(span.since <= each < span.until for each in times)
+        ]

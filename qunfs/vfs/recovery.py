@@ -32,10 +32,12 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
     if fd is None:
         if told.size == 0:
             return Found.AS_TOLD, 0
-        return Found.SHORTENED if store.cuts.may_have_struck(told, None) else Found.DAMAGED, 0
+        # Contents whose creation the disk has saved were removed, and it is the replicas that have forgotten it.
+        is_unsaved = any(span.saved <= told.ctime + _TICK_NS for span in store.cuts.striking(told))
+        return Found.SHORTENED if is_unsaved else Found.DAMAGED, 0
     status = os.fstat(fd)
-    size, is_struck = status.st_size, store.cuts.may_have_struck(told, status)
-    if is_cut(status) and size >= told.size:
+    size, is_struck = status.st_size, bool(store.cuts.striking(told, status))
+    if is_cut(status) and size >= told.size and not (is_struck and 0 < told.size < size):
         return Found.BEHIND, told.size
     if size == told.size and not (is_marked(status) or is_struck):
         return Found.AS_TOLD, size
@@ -51,20 +53,26 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
     if size < told.size:
         return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
     # After a kill, contents are as they were left.  After a cut they may be older than what the replicas were told.
-    is_older = is_struck and told.store and stamp.ctime < told.ctime and status.st_mtime_ns <= told.ctime + _TICK_NS
-    return (Found.BEHIND, told.size) if is_older else (Found.AHEAD, size)
+    if is_struck and told.store and stamp.ctime < told.ctime:
+        if size == told.size and status.st_mtime_ns <= told.ctime + _TICK_NS:  # the mark has come back
+            return Found.BEHIND, size
+        if told.size == 0 and status.st_mtime_ns <= told.mtime + _TICK_NS:  # other truncations are synced
+            return Found.BEHIND, 0
+    return Found.AHEAD, size
 
 
 def as_left(store: ContentStore, told: fattr3) -> fattr3:
     """Attributes with the size that a power cut has left: programs must not plan with more before they open a file."""
-    if not told.size or told.store != store.identity or told.ctime < store.cuts.spans[0][0]:
+    if not told.size or told.store != store.identity or not store.cuts.striking(told):
         return told
     fd = None
     with suppress(OSError):  # the open is going to say why
         try:
             fd = store.open(told.fileid)
             found, size = compare(store, told, fd)
-            if found is Found.SHORTENED:
+            if found is Found.SHORTENED or (
+                found is Found.AHEAD and fd is not None and store.cuts.striking(told, os.fstat(fd))
+            ):
                 return told._replace(size=size, used=size)
         finally:
             if fd is not None:

@@ -20,6 +20,12 @@ _LOW: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
 
+def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
+    """Data was written below the end.  Zeros at the witness's place would pass for lost bytes."""
+    if offset + len(data) > end - _BLOCK and 0 in data[max(end - _BLOCK - offset, 0) : end - offset]:
+        forget_appends(fd)
+
+
 def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
     """Data was appended at an offset; the file was ``start`` bytes long when it was last synced."""
     room = start + -start % _BLOCK - offset
@@ -41,7 +47,7 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
     except (OSError, struct.error):
         return size
     is_in_last_block = owner == obj & _LOW and place < size - start < _BLOCK
-    if not (is_in_last_block and any(since <= when < until for since, until in cuts.spans)):
+    if not (is_in_last_block and any(span.since <= when < span.until for span in cuts.spans)):
         return size
     length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
     return start + length if length <= place else size

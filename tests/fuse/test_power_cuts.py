@@ -55,10 +55,12 @@ def append(path, data):
 
 
 def work(here):
-    for name in ("log", "conf", "emptied"):
+    for name in ("log", "conf", "emptied", "rewritten", "shortened"):
         save(here / name, SYNCED)
+    os.truncate(here / "shortened", 7)
     append(here / "log", b"one more")
     append(here / "log", b" line\n")
+    (here / "rewritten").write_bytes(b"new")
     (here / "draft").write_bytes(b"new")
     (here / "draft").rename(here / "conf")
     (here / "unsynced").write_bytes(b"unsynced")
@@ -73,6 +75,8 @@ def check(here):
     assert (here / "conf").read_bytes() == b"new"
     assert (here / "unsynced").read_bytes() in (b"", b"unsynced")
     assert (here / "emptied").read_bytes() == b""
+    assert (here / "rewritten").read_bytes() in (SYNCED, b"new", b"")
+    assert (here / "shortened").read_bytes() == SYNCED[:7]
 
 
 @pytest.fixture(scope="module")

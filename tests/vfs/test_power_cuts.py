@@ -4,6 +4,7 @@ import errno
 import json
 import os
 import shutil
+import threading
 import time
 import uuid
 from pathlib import Path
@@ -14,7 +15,7 @@ import trio
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.vfs import power_cuts, syncing
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.contents import ContentStore, is_cut, mark_cut
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.power_cuts import NAME, PowerCuts
 from tests.contents.conftest import ALICE, SUPERUSER, Mount
@@ -143,11 +144,41 @@ async def test_zeros_in_the_place_of_an_append_are_cut_off(machine, saved, is_re
 
 async def test_a_file_that_never_reached_the_disk_is_empty(machine):
     obj = await machine.file(synced=False)
+    before = machine.path(obj).parent.stat()
     machine.path(obj).unlink()
+    os.utime(machine.path(obj).parent, ns=(before.st_atime_ns, before.st_mtime_ns))
     machine.cut()
     await machine.rename(b"f", b"g")
     await machine.m.put(obj, b"new", 10, os.O_WRONLY | os.O_APPEND)
     assert await machine.m.get(obj) == b"new"
+
+
+async def test_a_removal_that_the_replicas_have_lost_leaves_no_empty_file(machine):
+    obj = await machine.file()
+    await trio.sleep(0.03)
+    machine.store.discard(obj)
+    machine.cut()
+    machine.mount()
+    assert machine.m.files.seen_here(await machine.told(obj)).size == len(OLD)
+    with damaged():
+        await machine.m.get(obj)
+
+
+async def test_zeros_that_were_written_over_an_append_stay(machine):
+    obj = await machine.file()
+    await machine.m.put(obj, b"more", 10)
+    await machine.m.put(obj, bytes(4), 10)
+    await machine.store.syncing.sync_all()
+    machine.cut()
+    assert await machine.m.get(obj) == OLD + bytes(4)
+
+
+async def test_a_cut_costs_later_files_no_look_at_the_disk(machine, monkeypatch):
+    machine.cut()
+    await trio.sleep(0.03)
+    told = await machine.told(await machine.file())
+    monkeypatch.setattr(machine.store, "open", lambda _: pytest.fail("it is opened"))
+    assert machine.m.files.seen_here(told) == told
 
 
 async def test_a_kill_explains_no_loss(machine):
@@ -202,13 +233,25 @@ async def test_a_copy_of_a_folder_in_use_has_had_no_cut(machine, tmp_path):
         await machine.m.get(obj)
 
 
+async def test_nor_has_one_that_was_put_back_in_place(machine):
+    obj = await machine.file(synced=False)
+    os.truncate(machine.path(obj), 4)
+    yesterday = time.time() - 86400
+    os.utime(machine.folder / NAME, (yesterday, yesterday))
+    machine.cut()
+    with damaged():
+        await machine.m.get(obj)
+
+
 def test_format_1_is_read(tmp_path):
     note = tmp_path / NAME
     note.touch()
-    text = '{"format": 1, "inode": %d, "cache": "6fa459ea-ee8a-5ca4-894e-db77e160355e", "since": 7, "cuts": [[1, 2]]}\n'
+    text = (
+        '{"format": 1, "inode": %d, "cache": "6fa459ea-ee8a-5ca4-894e-db77e160355e", "since": 7, "cuts": [[1,3,2]]}\n'
+    )
     note.write_text(text % note.stat().st_ino)
     cuts = PowerCuts(tmp_path)
-    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 2), 7, True)
+    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2), 7, True)
     cuts.note(None)
     assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys()
     assert PowerCuts(tmp_path).spans == cuts.spans
@@ -225,15 +268,47 @@ def test_a_damaged_note_explains_nothing(tmp_path, caplog, text):
 
 
 @pytest.mark.parametrize("size", [0, 4])
-async def test_a_truncation_that_the_disk_has_lost_stands(machine, size):
+async def test_a_truncation_stands(machine, size):
     obj = await machine.file()
     go_back = machine.snapshot(obj)
+    machine.synced.clear()
     await machine.truncate(obj, size)
     before = await machine.told(obj)
-    go_back()
+    if machine.path(obj) not in machine.synced:
+        go_back()
     machine.cut()
     assert await machine.m.get(obj) == OLD[:size]
     assert await machine.told(obj) == before
+
+
+@pytest.mark.parametrize("new", [b"new", b"new and longer"])
+@pytest.mark.parametrize("has_note", [False, True])
+async def test_a_rewrite_that_the_disk_has_lost_leaves_the_old_file_whole(machine, new, has_note):
+    obj = await machine.file()
+    go_back = machine.snapshot(obj)
+    await machine.m.put(obj, new, flags=os.O_WRONLY | os.O_TRUNC)
+    go_back()
+    if has_note:
+        with machine.path(obj).open("rb") as contents:
+            mark_cut(contents.fileno())
+    machine.cut()
+    assert machine.m.files.seen_here(await machine.told(obj)).size == len(OLD)
+    assert await machine.m.get(obj) == OLD
+    assert (await machine.told(obj)).size == len(OLD)
+    assert not is_cut(machine.path(obj).stat())
+
+
+@pytest.mark.parametrize("flags", [0, os.O_TRUNC])
+async def test_a_rename_costs_no_write_that_a_killed_mount_has_left(machine, flags):
+    obj, kept = await machine.file(), b"" if flags else OLD
+    handle = await machine.m.open(obj, os.O_WRONLY | flags)
+    await trio.sleep(0.03)
+    await machine.m.write(handle, len(kept), b"more")
+    machine.mount()
+    await trio.sleep(0.03)
+    await machine.rename(b"f", b"g")
+    machine.cut()
+    assert await machine.m.get(obj) == kept + b"more"
 
 
 async def test_a_mark_that_comes_back_changes_no_attribute(machine):
@@ -363,6 +438,21 @@ async def test_a_file_that_stays_open_is_synced_and_reported_in_time(machine, mo
         handle = await machine.m.open(await machine.m.create())
         await machine.m.write(handle, 0, b"a line")
         await until(lambda: not handle.file.dirty and machine.path(handle.file.object) in machine.synced)
+
+
+async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
+    began, ended = threading.Event(), threading.Event()
+    monkeypatch.setattr(syncing, "_ONE_BY_ONE_MAX", 0)
+    monkeypatch.setattr(syncing, "_sync_file_system", lambda _: (began.set(), ended.wait(120)))
+    obj = await machine.file(synced=False)
+    nursery.start_soon(machine.store.syncing.checkpoint)
+    await until(began.is_set)
+    await machine.m.put(obj, b"more", 10)
+    await machine.file(name=b"g")
+    await machine.rename(b"f", b"g")
+    assert await machine.m.get(obj) == OLD + b"more"
+    assert nursery.child_tasks
+    ended.set()
 
 
 async def test_what_a_killed_mount_has_written_is_synced_by_the_next(machine, monkeypatch):

@@ -13,6 +13,7 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs import ranges
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.ranges import Mode, Ranges
+from qunfs.vfs.power_cuts import Span
 from qunfs.vfs.tails import true_size
 from tests.contents.conftest import ALICE
 
@@ -153,7 +154,7 @@ async def test_zeros_cover_what_another_mount_has_just_put_into_a_hole(mount, by
 
 
 async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount):
-    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[(0, math.inf)])
+    one, after_a_cut = mount(replicated=False), SimpleNamespace(spans=[Span(0, math.inf, 0)])
     handle = await new(one, data=b"synced")
     await one.io.fsync(handle)
     await one.write(handle, 6, b"more")
