@@ -37,13 +37,15 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "fresh", "is_barred", "load", "member", "since")
+    __slots__ = ("answer", "fresh", "is_barred", "load", "member", "mtime", "since")
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
         self.load = load
         self.is_barred = False
         """Whether it is to be dropped at its turn."""
+        self.mtime: int | None = None
+        """If it tells of writes: the one that the file had before."""
 
 
 class Backlog:
@@ -70,7 +72,9 @@ class Backlog:
     def _replay(self, record: bytes) -> None:
         fields = msgpack.unpackb(record)
         if fields[0] == _UPDATE:
-            self._enter(Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0))
+            entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
+            entry.mtime = fields[3] if len(fields) > 3 else None
+            self._enter(entry)
         elif fields[0] == _SENDING:
             self._sending = (fields[1], fields[2], fields[3])
         else:
@@ -163,7 +167,9 @@ class Backlog:
 
 
 def _record_of(entry: Entry) -> bytes:
-    return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
+    if entry.mtime is None:
+        return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
+    return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime))
 
 
 def _travel_together(first: Operation, other: Operation, n: int) -> bool:

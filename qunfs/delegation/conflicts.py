@@ -7,10 +7,11 @@ import msgpack
 from qunfs.objects.attributes import parse_changes
 from qunfs.objects.codes import NAME_MAX, nfsstat3
 from qunfs.objects.rename import EXCHANGE
-from qunfs.objects.state import unpack_attributes
+from qunfs.objects.state import Attributes, unpack_attributes
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 
+SETATTR: Final = "attr.setattr"
 _NAME_AND_OBJECT: Final = {
     "dir.create": (1, 2),
     "dir.mkdir": (1, 2),
@@ -36,6 +37,36 @@ def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
     if name.endswith(suffix):
         return None
     argument[places[0]] = name[: NAME_MAX - len(suffix)] + suffix
+    return _with_argument(member, argument)
+
+
+def guarded(member: Operation, seen: Attributes) -> Operation:
+    """A SETATTR that replicas refuse after any other change, so that it undoes none however late it comes."""
+    changes, guard = msgpack.unpackb(member.argument)
+    return member if guard is not None else _with_argument(member, (changes, seen.ctime))
+
+
+def only_the_writes(member: Operation, refusal: bytes, mtime: int | None) -> Operation | None:
+    """The update to make instead if its guard has failed and it tells of writes, whose size is due in any case.
+
+    ``mtime``: what the holder saw before.  If it is another one by now, somebody has set the times, and they stay.
+    """
+    if mtime is None or status_of(refusal) is not nfsstat3.NFS3ERR_NOT_SYNC:
+        return None
+    now = unpack_attributes(msgpack.unpackb(refusal)[2][0][2])
+    new = parse_changes(msgpack.unpackb(member.argument, use_list=False)[0])
+    times = (new.atime, new.mtime) if now.mtime == mtime else (None, now.mtime)
+    changes = (None, None, None, new.size, times[0], times[1], True, new.store, new.generation)
+    return _with_argument(member, (changes, now.ctime))
+
+
+def sets_rights(member: Operation) -> bool:
+    """Whether a SETATTR has a mode or an owner."""
+    new = parse_changes(msgpack.unpackb(member.argument, use_list=False)[0])
+    return new.mode is not None or new.uid is not None or new.gid is not None
+
+
+def _with_argument(member: Operation, argument: object) -> Operation:
     return Operation(
         member.objects,
         member.types,
@@ -51,7 +82,7 @@ def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
 
 def written_by(member: Operation) -> int | None:
     """The file of which an update tells that it was written to."""
-    if member.method == "attr.setattr" and parse_changes(msgpack.unpackb(member.argument, use_list=False)[0]).wrote:
+    if member.method == SETATTR and parse_changes(msgpack.unpackb(member.argument, use_list=False)[0]).wrote:
         return member.home
     return None
 

@@ -11,12 +11,14 @@ from enum import Enum
 from typing import Final
 
 from qunfs.delegation.backlog import Backlog, Entry
+from qunfs.delegation.conflicts import SETATTR, guarded, written_by
 from qunfs.delegation.copies import split_report
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.locks import LOCK
 from qunfs.objects.receipts import ONCE
+from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
@@ -231,11 +233,17 @@ class Holder(Client):
         member = as_member(call, self.wall_ns)
         if method is None or _needs_receipts(call) or _names_blocks(call) or len(member.wire) > BYTES_MAX:
             return None
+        if _has_no_guard(call):
+            return None
         views = copies.views(member.objects)
+        row = views[call.home].get(ATTRIBUTES_ROW) if call.method == SETATTR else None
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
         entry = Entry(member, call.fresh, run.answer, self._now, self.backlog.load_of(member, self._quorums.n))
+        if row is not None and run.code is Code.OK:
+            seen = unpack_attributes(row)
+            entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
         if run.code is not Code.OK or not self.backlog.add(entry):
             return None
         for obj, view in views.items():
@@ -422,6 +430,11 @@ def _needs_receipts(call: Call) -> bool:
 def _names_blocks(call: Call) -> bool:
     """Sent from a journal days later, it could name blocks that are gone."""
     return call.method == COMMIT or call.method == PUSH
+
+
+def _has_no_guard(call: Call) -> bool:
+    """Sent late, it could undo what others have set since."""
+    return call.method == "attr.setxattr" or call.method == "attr.removexattr"
 
 
 def _without_followed(completion: Completion) -> Completion:

@@ -6,7 +6,16 @@ from typing import Final
 import msgpack
 
 from qunfs.delegation.backlog import Backlog
-from qunfs.delegation.conflicts import describe, named_by, removed_by, status_of, under_another_name, written_by
+from qunfs.delegation.conflicts import (
+    describe,
+    named_by,
+    only_the_writes,
+    removed_by,
+    sets_rights,
+    status_of,
+    under_another_name,
+    written_by,
+)
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OutcomeUnknown, QunfsError, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
@@ -98,8 +107,15 @@ class Sender:
 
     def _stopped_at(self, place: int, refusal: bytes) -> None:
         member = self._backlog.entries[place].member
+        writes = only_the_writes(member, refusal, self._backlog.entries[place].mtime)
         instead = under_another_name(member, refusal)
-        if instead is None:
+        if writes is not None:
+            if sets_rights(member):
+                self.refused += 1
+                self.spared.add(member.home)
+                self._tell(f"{describe(member)}: another client has changed the file; mode and owner stay as they are")
+            self._backlog.finish(place, writes)
+        elif instead is None:
             self._lose(member, status_of(refusal).name)
             self._backlog.finish(place + 1)
         else:

@@ -3,7 +3,6 @@
 import contextlib
 import logging
 import os
-import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from functools import partial
@@ -24,7 +23,6 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
-from qunfs.vfs.overtaken import void_overtaken
 from qunfs.vfs.refused import leave_refused, take_refused
 
 T = TypeVar("T")
@@ -155,8 +153,6 @@ async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag:
                 f"or remove {folder / NAME} to do without them"
             )
         log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
-        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError):
-            await void_overtaken(backlog, MetadataService(client, client.cluster.n, secrets.randbits))
     if client is None:
         yield Gathering()
         return

@@ -120,7 +120,7 @@ class FileLayer:
                 self._files.require_here(file)
                 if not file.local.loaded or file.local.mending:
                     await self._load(file, flags)
-            handle = _handle(file, credentials, flags)
+            handle = _handle(file, credentials, flags, self._gathering.refused)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
             self._contents.opened(file)
@@ -194,7 +194,7 @@ class FileLayer:
         if file.attributes is None:
             file.attributes = attributes
         self._contents.opened(file, attributes)
-        return _handle(file, credentials, flags)
+        return _handle(file, credentials, flags, self._gathering.refused)
 
     async def fetch(self, file: OpenFile, credentials: Credentials) -> None:
         """Learn from the replicas what a file is now."""
@@ -383,6 +383,9 @@ class FileLayer:
                 if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
                     await gathering.flush()
         if handle.writes:
+            refused, handle.refused = handle.refused, gathering.refused
+            if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:
+                raise StatusError(nfsstat3.NFS3ERR_IO)
             _tell_loss(file)
         self._contents.tell_loss(file)
 
@@ -509,8 +512,9 @@ def _tell_loss(file: OpenFile) -> None:
         raise StatusError(status)
 
 
-def _handle(file: OpenFile, credentials: Credentials, flags: int) -> Handle:
+def _handle(file: OpenFile, credentials: Credentials, flags: int, refused: int) -> Handle:
     access = flags & os.O_ACCMODE
     appends = bool(flags & os.O_APPEND)
     file.can_be_mapped |= access == os.O_RDWR
-    return Handle(file, credentials, appends=appends, can_map=access == os.O_RDWR, writes=access != os.O_RDONLY)
+    can_map, writes = access == os.O_RDWR, access != os.O_RDONLY
+    return Handle(file, credentials, appends=appends, can_map=can_map, writes=writes, refused=refused)

@@ -210,3 +210,5 @@ class Handle:
     """Opened by the kernel, to be run as a program."""
     is_direct: bool = False
     """Whether its writes bypass the kernel's pages."""
+    refused: int = 0
+    """How many queued updates the replicas had refused when it was opened, or last closed."""

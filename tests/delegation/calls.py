@@ -56,8 +56,12 @@ def rename(where: int, name: bytes, obj: int, to_name: bytes, replaced: int) -> 
     return _update("dir.rename", (where, name, where, to_name, obj, replaced, 0, None, False), where, obj, replaced)
 
 
-def wrote(obj: int, size: int) -> Call:
-    return _update("attr.setattr", (changes_of(sattr3(size=size, wrote=True, store=b"s" * 16)), None), obj)
+def wrote(obj: int, size: int, **more: int) -> Call:
+    return _update("attr.setattr", (changes_of(sattr3(size=size, wrote=True, store=b"s" * 16, **more)), None), obj)
+
+
+def touch(obj: int, mtime: int) -> Call:
+    return _update("attr.setattr", (changes_of(sattr3(mtime=mtime)), None), obj)
 
 
 def take_over(obj: int) -> Call:

@@ -23,8 +23,10 @@ from tests.delegation.calls import (
     mkdir,
     remove,
     rename,
+    setxattr,
     stat,
     take_over,
+    touch,
     wrote,
 )
 from tests.delegation.stage import Actor, Stage
@@ -130,7 +132,7 @@ def test_a_broken_journal_holds_the_backlog_up(stage: Stage, holder: Actor) -> N
 def test_other_answers_end_the_lease(stage: Stage, holder: Actor) -> None:
     stage.other.client._context.passes.add(holder.lease)
     stage.other.do(create(DIR, b"new"))
-    holder.do(chmod(DIR, 0o700))
+    holder.do(create(DIR, b"other", file(1)))
     holder.flush()
     assert not holder.lease
 
@@ -147,13 +149,15 @@ def test_both_files_of_one_name_are_kept(stage: Stage, holder: Actor) -> None:
 
 
 def test_a_refused_removal_is_told_and_spares_the_contents(stage: Stage, holder: Actor) -> None:
+    holder.do(create(DIR, b"new"))
+    holder.flush()
     holder.do(remove(DIR, b"file", FILE))
-    holder.do(chmod(DIR, 0o550))
+    holder.do(chmod(NEW, 0o550))
     holder.is_stopped = True
     stage.other.do(chmod(DIR, 0o500))
     successor, deleted = holder.restart(), []
     successor.client.afterwards(FILE, lambda: deleted.append(FILE))
-    assert successor.mode_of(DIR) == 0o550
+    assert successor.mode_of(NEW) == 0o550
     assert len(successor.log) == successor.client.sender.refused == 1
     assert not deleted
 
@@ -173,6 +177,43 @@ def test_a_file_whose_commit_is_refused_gets_no_new_name(stage: Stage, holder: A
     assert successor.do(stat(FILE)).ok
     assert successor.mode_of(DIR) == (0o770 if between else 0o777)
     assert (lost, successor.client.sender.refused) == ([NEW], 3)
+
+
+def come_back(holder: Actor, how: str) -> Actor:
+    holder.is_stopped = how == "killed"
+    holder = holder.restart() if how == "killed" else holder
+    holder.flush()
+    return holder
+
+
+@pytest.mark.parametrize("how", ["killed", "cut off"])
+@pytest.mark.parametrize("theirs", [0o600, 0o777], ids=["another mode", "the former mode"])
+def test_a_late_chmod_undoes_nothing(stage: Stage, holder: Actor, how: str, theirs: int) -> None:
+    assert holder.knows(chmod(FILE, 0o666))
+    holder.is_stopped = True
+    assert stage.other.do(chmod(FILE, theirs)).ok
+    assert come_back(holder, how).client.sender.refused == 1
+    assert stage.other.mode_of(FILE) == theirs
+
+
+@pytest.mark.parametrize("how", ["killed", "cut off"])
+@pytest.mark.parametrize(
+    ("theirs", "mode", "mtime"), [(chmod(FILE, 0o600), 0o600, 6), (touch(FILE, 9), 0o777, 9)], ids=["chmod", "touch"]
+)
+def test_late_writes_bring_their_size_and_undo_nothing(
+    stage: Stage, holder: Actor, how: str, theirs, mode: int, mtime: int
+) -> None:
+    assert holder.knows(wrote(FILE, 4, mtime=5))
+    assert holder.knows(wrote(FILE, 8, mtime=6, mode=0o666))
+    holder.is_stopped = True
+    assert stage.other.do(theirs).ok
+    assert come_back(holder, how).client.sender.refused == 1
+    found = stage.other.do(stat(FILE)).attributes(FILE)
+    assert (found.size, found.mode, found.mtime) == (8, mode, mtime)
+
+
+def test_what_can_have_no_guard_is_never_gathered(holder: Actor) -> None:
+    assert not holder.knows(setxattr(FILE, b"1"))
 
 
 def test_contents_go_after_the_removal(holder: Actor) -> None:

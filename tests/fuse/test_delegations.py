@@ -210,7 +210,6 @@ def test_changes_are_acknowledged_before_they_are_sent(gatherer, other):
     (here / "s").symlink_to("f")
     os.mkfifo(here / "p")
     os.link(here / "f", here / "l")
-    os.setxattr(here / "f", "user.a", b"1")
     (here / "f").rename(here / "p")
     (here / "l").unlink()
     (here / "d").rmdir()

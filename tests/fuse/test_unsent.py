@@ -5,7 +5,6 @@ import errno
 import os
 import shutil
 import subprocess
-import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -166,11 +165,11 @@ def test_others_go_ahead_and_both_files_are_kept(holder, other, fate):
 def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, other):
     here = filled(holder, "contested", "alone")
     for name in ("contested", "alone"):
-        (here / name).chmod(0o666)
         os.setxattr(here / name, "user.a", b"old")
+    for name in ("contested", "alone"):
+        (here / name).chmod(0o666)
     holder.kill()
-    assert holder.unsent() == 4
-    time.sleep(0.05)  # times have the kernel's ticks
+    assert holder.unsent() == 2
     other.view(here / "contested").chmod(0o600)
     os.setxattr(other.view(here / "contested"), "user.a", b"new")
     holder.start()

@@ -12,8 +12,8 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs import ranges
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.ranges import Mode, Ranges
 from qunfs.vfs.power_cuts import Span
+from qunfs.vfs.ranges import Mode, Ranges
 from qunfs.vfs.tails import true_size
 from tests.contents.conftest import ALICE
 
