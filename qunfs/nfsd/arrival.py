@@ -25,6 +25,7 @@ class Arrival(NamedTuple):
     at: float
     wall_ahead_s: float
     """Of the monotonic clock, which stops during a suspend."""
+    connected_at: float = -math.inf
 
     @classmethod
     def now(cls) -> "Arrival":
@@ -48,7 +49,7 @@ class Arrivals:
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
-        self.last = Arrival.now()
+        self.last = Arrival.now()._replace(connected_at=trio.current_time())
         self._is_behind = False
         """Once bytes have lain unread, those that follow may have waited as long at the sender."""
 

@@ -39,6 +39,8 @@ REPORT_AFTER_S: Final = 2.0
 UNSTABLE_FILES_MAX: Final = 256
 """Each holds a descriptor.  Writes to further files are made stable at once."""
 _ATTRIBUTES_KEPT: Final = 4096
+_GUARDED_ATTEMPTS: Final = 8
+"""Of a directory's SETATTR.  In a busy one no guard ever holds; but then the replicas have just answered so often."""
 
 Permit = Callable[[Credentials, fattr3], None]
 Check = Callable[[], None]
@@ -167,9 +169,10 @@ class FileData:
         """SETATTR of any object.  Raises Late too."""
         async with self._setting.taken(obj):
             with self._files.using(obj) as file:
-                for _ in range(ATTEMPTS):
+                for attempt in range(ATTEMPTS):
                     try:
-                        wcc = await self._setattr(who, file, new, guard, require_wanted)
+                        own = await self._guard_of_directory(who, obj, attempt) if guard is None else guard
+                        wcc = await self._setattr(who, file, new, own, require_wanted)
                     except StatusError as error:
                         if not _starts_over(error) or guard is not None:
                             raise
@@ -178,6 +181,12 @@ class FileData:
                         self._files.forget_atime(obj)
                     return wcc_data(None if file.dirty else wcc.before, self.shown(wcc.after))
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+
+    async def _guard_of_directory(self, who: Credentials, obj: int, attempt: int) -> int | None:
+        if is_file(obj) or attempt >= _GUARDED_ATTEMPTS:
+            return None
+        found = (await self._service.getattr(who, obj)).obj_attributes
+        return None if found is None else found.ctime
 
     async def _setattr(
         self, who: Credentials, file: OpenFile, new: sattr3, guard: int | None, require_wanted: Check

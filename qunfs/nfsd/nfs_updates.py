@@ -64,7 +64,7 @@ class Updates:
     async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
         grant = await self._access.grant(call, handle, to_change=True)
         if self._locks is not None:
-            await self._locks.admit_change(call.peer.address, grant.credentials.uid, grant.obj)
+            await self._locks.admit_change(call.peer.address, grant.credentials.uid, grant.obj, call.arrival)
         return grant
 
     # ---- attributes and contents
@@ -174,7 +174,7 @@ class Updates:
             to_dir,
             to_name,
             before_replacing=self._data.before_replacing,
-            before_naming=None if to_name.startswith(_REMOVED) else self._data.before_naming,
+            before_naming=self._data.settle if to_name.startswith(_REMOVED) else self._data.before_naming,
         )
         self._data.lost_link(got.replaced_attributes)
         await outlast_belief(got)

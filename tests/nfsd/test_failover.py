@@ -154,6 +154,43 @@ async def test_a_write_that_has_waited_for_block_servers_undoes_nothing(servers,
     assert await new.contents(file) == b"newer"
 
 
+async def test_a_late_chmod_of_a_directory_undoes_nothing(servers, autojump_clock):
+    old, new = servers
+    top = await old.top()
+
+    async def meanwhile():
+        await trio.sleep(RECENT_S + 0.1)
+        ok(await new.setattr(top, {"mode": 0o700}))
+
+    old.server.core.before_update.append(meanwhile)
+    with pytest.raises(Late):
+        await old.setattr(top, {"mode": 0o777})
+    assert (await new.stat(top)).mode == 0o700
+
+
+async def test_a_busy_directory_takes_a_chmod(servers, autojump_clock):
+    one, other = servers
+    top, core = await one.top(), one.server.core
+    real, names = core.update, iter(range(1000))
+
+    async def overtaken(*arguments):
+        await other.file(top, b"%d" % next(names))
+        return await real(*arguments)
+
+    core.update = overtaken
+    assert ok(await one.setattr(top, {"mode": 0o700}))
+    assert (await other.stat(top)).mode == 0o700
+
+
+@pytest.mark.parametrize("name", [b"g", b".nfs0001"])
+async def test_a_rename_between_write_and_commit_drops_nothing(servers, file, autojump_clock, name):
+    nfs, _ = servers
+    top, written = await nfs.top(), ok(await nfs.put(file, b"newer"))
+    ok(await nfs.rename(top, b"f", top, name))
+    assert ok(await nfs.commit(file)).verifier == written.verifier
+    assert await nfs.contents(file) == b"newer"
+
+
 async def test_a_late_removal_spares_the_next_file_of_that_name(site, servers, file, autojump_clock):
     old, new = servers
     top = await old.top()

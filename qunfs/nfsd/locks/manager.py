@@ -14,6 +14,7 @@ import trio
 from qunfs.locks.locker import Locker
 from qunfs.locks.ranges import Lock
 from qunfs.nfs.types import nfsstat3
+from qunfs.nfsd.arrival import RECENT_S, Arrival
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.holdings import Holdings, Waiter
 from qunfs.nfsd.locks.losses import Losses
@@ -64,6 +65,14 @@ class Request:
     """Of the origins that it may turn out to have, those that a reboot has ended meanwhile."""
 
 
+@dataclass(eq=False, slots=True)
+class _Visit:
+    """The time in which a client has not been at another server."""
+
+    last_at: float
+    has_been_asked: trio.Event = field(default_factory=trio.Event)
+
+
 class LockManager:
     """The locks of the server that has a contents folder."""
 
@@ -84,10 +93,9 @@ class LockManager:
         self._requests: set[Request] = set()
         self._calling = Quota("callbacks", *bounds.callbacks)
         self._later, self._jobs = trio.open_memory_channel[Job](math.inf)  # each is started at once
-        self.state: Final = self._monitored.state
         self.is_advertised = False
         """Whether clients can find a lock manager at this address."""
-        self._met: Recent[Address, trio.Event] = Recent(_MET_KEPT)
+        self._met: Recent[Address, _Visit] = Recent(_MET_KEPT)
         self._in_doubt = {host.address for host in self._may_reclaim}
         self.losses: Final = Losses(Quota("lost locks", *bounds.locks))
         self.table: Final = Holdings(
@@ -100,6 +108,10 @@ class LockManager:
         self.shares: Final = Shares(Quota("share reservations", *bounds.shares))
         if self.in_grace:
             locker.begin_grace(who)
+
+    @property
+    def state(self) -> int:
+        return self._monitored.state
 
     @property
     def in_grace(self) -> bool:
@@ -153,12 +165,12 @@ class LockManager:
     def _has_losses(self, host: Host) -> bool:
         return any(owner_of(lock).host == host for lock in self.losses.at(host.address))
 
-    async def admit_change(self, address: Address, uid: int, obj: int) -> None:
+    async def admit_change(self, address: Address, uid: int, obj: int, arrival: Arrival) -> None:
         """Raise StatusError if a user may be relying on a lock that is gone."""
         if address in self._in_doubt:  # no client says when it has reclaimed everything
             raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
         if self.is_advertised:
-            await self._meet(address)
+            await self._meet(address, arrival)
         await self._locker.admit(uid, obj)
         if any(lock.uid == uid for lock in self.losses.at(address)):
             raise StatusError(nfsstat3.NFS3ERR_IO)
@@ -168,16 +180,22 @@ class LockManager:
         if any((lock.uid, lock.obj) == (uid, obj) for lock in self.losses.at(address)):
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
-    async def _meet(self, address: Address) -> None:
-        """A newcomer may have locks from another server that had this address.  Only a reclaim shows those."""
-        met = self._met.get(address)
-        if met is None:
-            self._met.put(address, met := trio.Event())
-            self._later.send_nowait(partial(self._ask_for_locks, address, met))
-        if not met.is_set():
-            await met.wait()
+    async def _meet(self, address: Address, arrival: Arrival) -> None:
+        """A newcomer may have locks from another server that had this address.  Only a reclaim shows those.
+
+        So may a client that connects anew after as long as a switch of servers takes.
+        """
+        visit = self._met.get(address)
+        if visit is None or arrival.connected_at > visit.last_at + RECENT_S:
+            self._met.put(address, visit := _Visit(arrival.connected_at))
+            self._later.send_nowait(partial(self._ask_for_locks, address, visit.has_been_asked))
+        visit.last_at = max(visit.last_at, arrival.at)
+        if not visit.has_been_asked.is_set():
+            await visit.has_been_asked.wait()
 
     async def _ask_for_locks(self, address: Address, met: trio.Event) -> None:
+        self._monitored.renew_state()
+        self._write(self._monitored.hosts)
         with trio.move_on_after(2 * RECLAIM_S):
             if await self._call(address, partial(self._callbacks.restarted, address, self.state, must_hear=False)):
                 await trio.sleep(RECLAIM_S)

@@ -27,8 +27,8 @@ class MonitorList:
         self.path: Final = folder / FILE_NAME
         self._quota = quota
         last, self.hosts = _read(self.path)
-        self.state: Final = max(last + 2, int(time.time()) // 4) % _STATES | 1
-        """The number of this start.  Clients ignore one that they know, so the clock stands in for a lost file."""
+        self.state = _after(last)
+        """The number that clients are told with a restart."""
         for host in self.hosts:
             quota.count(host.address, 1)
 
@@ -38,6 +38,10 @@ class MonitorList:
             self._quota.require(host.address)
             self.write(self.hosts | {host})
 
+    def renew_state(self) -> None:
+        """It is to be written before it is told."""
+        self.state = _after(self.state)
+
     def write(self, hosts: frozenset[Host]) -> None:
         """Raises OSError."""
         rows = sorted([str(host.address), host.name.decode(_NAME_ENCODING)] for host in hosts)
@@ -46,6 +50,11 @@ class MonitorList:
             self._quota.count(host.address, 1 if host in hosts else -1)
         self.hosts = hosts
         sync_directory(self.path.parent)
+
+
+def _after(state: int) -> int:
+    """Clients ignore the one that they know, so the clock stands in for a lost file, or that of another server."""
+    return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 
 def _read(path: Path) -> tuple[int, frozenset[Host]]:

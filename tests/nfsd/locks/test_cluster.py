@@ -16,7 +16,7 @@ from qunfs.locks.claims import Claims
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
-from qunfs.nfsd.arrival import Late
+from qunfs.nfsd.arrival import RECENT_S, Arrival, Late
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.locking import ServerLocks, server_locks
@@ -338,6 +338,27 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
         cluster.daemons.on_restart[bob.address] = lambda: bob.lock(1, 1, reclaim=True)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
         assert cluster.daemons.on_restart == {}
+
+
+async def test_so_is_one_that_comes_back_with_such_a_lock(cluster, autojump_clock, monkeypatch):
+    def connect():
+        at = trio.current_time()
+        monkeypatch.setattr(Arrival, "now", lambda: Arrival(trio.current_time(), math.inf, at))
+
+    async with cluster.serving(3) as (ann, _):
+        cluster.manager.is_advertised = True
+        connect()
+        assert await ann.save(b"first") == "OK"
+        state = cluster.manager.state
+        cluster.daemons.on_restart[ann.address] = lambda: ann.lock(0, 1, reclaim=True)
+        await trio.sleep(2 * RECENT_S)
+        assert await ann.save(b"on the same connection") == "OK"
+        connect()
+        assert await ann.save(b"without a pause") == "OK"
+        await trio.sleep(2 * RECENT_S)
+        connect()
+        assert await ann.save(b"back") == "IO"
+        assert cluster.manager.state > state  # or Linux would not reclaim
 
 
 async def test_clients_behind_firewalls_do_not_keep_a_free_lock_from_each_other(cluster, autojump_clock, monkeypatch):
