@@ -332,7 +332,8 @@ class LocalContents:
     def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
         """Have contents as long as the attribute object says by now; if they cannot be, it must hear of it."""
         try:
-            shorten(fd, file.object, size, file.known.ctime)
+            if size_of(fd) > size:  # learning the new size may have cut them
+                shorten(fd, file.object, size, file.known.ctime)
         except OSError:
             file.note_change(who, self._files.now_ns())
             raise
