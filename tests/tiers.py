@@ -119,6 +119,7 @@ TIERS: Final = {
     "fuse/test_unreported.py": FULL,
     "fuse/test_unsent.py": FULL,
     "fuse/test_unsent.py::test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent": LONG,
+    "fuse/test_unsent.py::test_close_fails_for_a_mode_that_another_mount_has_overtaken": LONG,
     "fuse/test_unsent.py::test_others_go_ahead_and_both_files_are_kept": LONG,
     "fuse/test_unsent.py::test_the_journal_does_not_undo_what_another_mount_has_set_since": LONG,
     "fuse/test_unsent.py::test_umount_says_that_an_update_was_refused": LONG,

@@ -19,7 +19,7 @@ from tests.support.programs import eventually, said, stopped
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=4) as made:
+    with running_site(clients=5) as made:
         yield made
 
 
@@ -122,14 +122,15 @@ def test_a_restart_of_the_machine_loses_the_rest_and_damages_no_file(holder, oth
 def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, other):
     path = filled(holder, "f") / "f"
     contents = holder.contents_of(path)
-    found = os.open(path, os.O_PATH)  # walking the path may need the replicas, for the root is not delegated
+    found = os.open(path, os.O_WRONLY)  # going by the path may need the replicas, for the root is not delegated
     with ThreadPoolExecutor(1) as pool, site.without_quorum():
-        pool.submit(os.truncate, f"/proc/self/fd/{found}", 3)
+        pool.submit(os.ftruncate, found, 3)
         try:
             eventually(holder.unsent)
         finally:
             holder.kill()
-            os.close(found)
+            with contextlib.suppress(OSError):
+                os.close(found)
     assert contents.read_text() == "old f"
     holder.start()
     assert path.read_text() == "old"
@@ -179,6 +180,18 @@ def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, othe
         (path.stat().st_mode & 0o777, os.getxattr(path, "user.a")) for path in (here / "contested", here / "alone")
     ]
     assert found == [(0o600, b"new"), (0o666, b"old")]
+
+
+def test_close_fails_for_a_mode_that_another_mount_has_overtaken(site, other):
+    mount = site.mount("", lingers=True)
+    path = filled(mount, "f") / "f"
+    fd = os.open(path, os.O_WRONLY)
+    os.fchmod(fd, 0o666)
+    with stopped(mount.process.pid):
+        other.view(path).chmod(0o600)
+    with refused(errno.EIO):
+        os.close(fd)
+    assert path.stat().st_mode & 0o777 == 0o600
 
 
 def test_umount_says_that_an_update_was_refused(holder, other):
