@@ -29,8 +29,8 @@ class Times:
 
     @property
     def full_grace_s(self) -> float:
-        """The grace while the disks are full.  One that was made longer than the default holds then too."""
-        return self.gc_grace_s if self.gc_grace_s > DEFAULT_TIMES.gc_grace_s else min(self.gc_grace_s, SAFE_GRACE_S)
+        """The grace while the disks are full.  Only the default gives way: dumps may rely on any other."""
+        return SAFE_GRACE_S if self.gc_grace_s == DEFAULT_TIMES.gc_grace_s else self.gc_grace_s
 
     def text_of(self, key: str) -> str:
         """One of them as it is written in the file."""

@@ -115,9 +115,12 @@ async def _collect(survey: Survey, shortage: Shortage) -> str:
         log.info("gc: 0 files, and there never were any: no block is taken for garbage")
         return ""
     times = survey.core.cluster.times
-    done = await collect(survey, int((times.full_grace_s if shortage.disks else times.gc_grace_s) * 1e9))
+    grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
+    done = await collect(survey, int(grace_s * 1e9))
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
+    if freed and grace_s < times.gc_grace_s:
+        log.warning("gc: the disks are full, so the grace was 1h: older dumps may have lost contents; make a new one")
     return done.undone()
 
 

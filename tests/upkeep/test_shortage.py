@@ -2,7 +2,7 @@
 
 import time
 from dataclasses import replace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -36,8 +36,8 @@ def test_a_liar_can_neither_invent_nor_hide_a_shortage(made):
     assert shortage_of(made, [full._replace(free=GIB)] * 6) == Shortage(quota=True)
 
 
-@pytest.mark.parametrize(("grace", "full_s"), [("4s", 4), ("5h", 3600), ("1d", 3600), ("2d", 172_800)])
-def test_full_disks_cut_the_grace_no_further_than_is_safe(grace, full_s):
+@pytest.mark.parametrize(("grace", "full_s"), [("4s", 4), ("5h", 18_000), ("1d", 3600), ("25h", 90_000)])
+def test_full_disks_cut_only_the_default_grace_and_no_further_than_is_safe(grace, full_s):
     assert parse_times(f"gc_grace={grace}").full_grace_s == full_s
     assert FRESH_NS + DEFAULT_LIMITS.client_time_window_ns < SAFE_GRACE_S * 10**9 / 2
 
@@ -63,3 +63,16 @@ def test_a_shortage_makes_gc_due_and_only_full_disks_cut_its_grace(house, monkey
     record_of(house.cluster, put=Record(int(time.time()) - 60))
     upkeep_run.look(house.cluster, "client-1", "gc")
     assert [call.args[1] // 10**9 for call in runs.call_args_list] == graces_s
+
+
+@pytest.mark.parametrize("disks", [False, True])
+def test_upkeep_warns_when_it_has_deleted_before_the_grace(house, monkeypatch, disks):
+    house.do(User.create, b"first")
+    done = Mock(files=1, servers=[Mock(deleted_bytes=1, waiting_bytes=0)], undone=lambda: "")
+    monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(disks, quota=True)))
+    monkeypatch.setattr(upkeep_run, "collect", AsyncMock(return_value=done))
+    monkeypatch.setattr(upkeep_run, "log", log := Mock())
+    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=Record(int(time.time()) - 60))
+    upkeep_run.look(house.cluster, "client-1", "gc")
+    assert ("dumps may have lost" in str(log.warning.call_args_list)) == disks
