@@ -35,7 +35,8 @@ def build(folder: Path) -> Path:
 
 
 def _run(*command: str) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
+    env = {"PATH": os.defpath, **os.environ}  # mount(8) gives its helpers none, and gcc needs one to find its parts
+    done = subprocess.run(command, env=env, capture_output=True, text=True, errors="replace", check=False)  # noqa: S603
     if done.returncode != 0:
         raise OSError(f"{command[0]}: {' '.join(done.stderr.split())[:300] or f'exit code {done.returncode}'}")
     return done.stdout

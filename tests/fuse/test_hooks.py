@@ -125,3 +125,8 @@ def test_only_a_time_that_the_kernel_calls_now_is_one_that_others_may_set():
     attr.st_atime_ns = attr.st_mtime_ns = now = time.time_ns()
     attr.st_nlink = MTIME_NOW
     assert changes_of(attr, fields, others=object()) == sattr3(atime=now, mtime=SET_TO_CLIENT_TIME)
+
+
+def test_the_library_compiles_without_a_search_path(tmp_path, monkeypatch):
+    monkeypatch.delenv("PATH")
+    assert hooks_library.build(tmp_path).read_bytes().startswith(b"\x7fELF")
