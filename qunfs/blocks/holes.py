@@ -17,26 +17,34 @@ async def first_data(vault: Vault, root: bytes, written: Iterable[int], blocks: 
     touched.update(stack.patches)
     depth, top = tree.split(below)
     start = min((index for index in touched if index in blocks), default=blocks.stop)
-    start = stop = await _first(vault, depth, top, blocks.start, start, is_hole=False)
+    start = stop = await _first(vault, depth, top, blocks.start, start, set(), is_hole=False)
     while True:
-        stop = await _first(vault, depth, top, stop, blocks.stop, is_hole=True)
+        stop = await _first(vault, depth, top, stop, blocks.stop, set(), is_hole=True)
         if stop == blocks.stop or stop not in touched:
             return range(start, stop)
         stop += 1
 
 
-async def _first(vault: Vault, depth: int, top: bytes, start: int, stop: int, *, is_hole: bool) -> int:
-    """The first hole, or the first block that is none, in a range of a tree; ``stop`` if there is no such."""
+async def _first(
+    vault: Vault, depth: int, top: bytes, start: int, stop: int, passed: set[tuple[int, bytes]], *, is_hole: bool
+) -> int:
+    """The first hole, or the first block that is none, in a range of a tree; ``stop`` if there is no such.
+
+    ``passed``: nodes that have no such.  A few nodes that name each other can make billions of blocks.
+    """
     width = tree.FAN_OUT**depth
     if top == HOLE or start >= min(stop, width):
         return start if is_hole else stop
     if depth == 0 and not is_hole:
         return start
-    if depth:
+    if depth and (depth, top) not in passed:
         node, each = tree.children(await vault.get(top), depth), width // tree.FAN_OUT
         for origin in range(start - start % each, min(stop, width), each):
             end = min(stop - origin, each)
-            found = await _first(vault, depth - 1, node[origin // each], max(start - origin, 0), end, is_hole=is_hole)
+            child = node[origin // each]
+            found = await _first(vault, depth - 1, child, max(start - origin, 0), end, passed, is_hole=is_hole)
             if found < end:
                 return origin + found
+        if start == 0 and stop >= width:
+            passed.add((depth, top))
     return min(stop, width) if is_hole else stop

@@ -253,10 +253,10 @@ class FileLayer:
     async def _read_locked(self, handle: Handle, offset: int, size: int) -> bytes:
         """What was read under a lock that is lost may be half of the next holder's work."""
         data = await self._contents.read(handle, offset, size)
-        await self._admit(handle)
+        await self.admit(handle)
         return data
 
-    async def _admit(self, handle: Handle) -> None:
+    async def admit(self, handle: Handle) -> None:
         """Wait while the locks of a handle's user are in doubt.  Raises LockLost."""
         uid, obj = handle.credentials.uid, handle.file.object
         if self.locker is not None and not self.locker.admits(uid, obj):
@@ -280,7 +280,7 @@ class FileLayer:
         was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
         """
         if self.locker is not None and self.locker.keepers:
-            await self._admit(handle)
+            await self.admit(handle)
         file, appends = handle.file, handle.appends if appends is None else appends
         is_here = self._files.is_here(file.known)
         if self._writes_never_wait and before is None and is_here:
@@ -292,6 +292,8 @@ class FileLayer:
             if data:
                 await self.require_space(file, len(data))
             async with file.lock:  # apart from truncations and commits
+                if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
+                    self.locker.admits(handle.credentials.uid, file.object)
                 if before is not None:
                     before()
                 written = self._contents.write(handle, offset, data, appends) if data else 0

@@ -76,12 +76,15 @@ class Ranges:
         file = handle.file
         self._files.require_here(file)
         if not is_replicated(file):
-            return _first_local_data(file, start, end)
-        if file.draft is None or root_ctime(file) is None:
-            return range(start, end)
-        with self._files.kernel.waiting(handle):
-            blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
-        return range(min(max(start, blocks.start * BLOCK_BYTES), end), min(blocks.stop * BLOCK_BYTES, end))
+            data = _first_local_data(file, start, end)
+        elif file.draft is None or not _has_present_root(file):
+            data = range(start, end)
+        else:
+            with self._files.kernel.waiting(handle):
+                blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+            data = range(min(max(start, blocks.start * BLOCK_BYTES), end), min(blocks.stop * BLOCK_BYTES, end))
+        await self._layer.admit(handle)  # finding a hole is reading its zeros
+        return data
 
     # --- changing -----------------------------------------------------------------------------------------------------
 
@@ -148,6 +151,11 @@ class Ranges:
 
 def _steps(data: range) -> list[range]:
     return [data[at : at + _STEP_BYTES] for at in range(0, len(data), _STEP_BYTES)]
+
+
+def _has_present_root(file: OpenFile) -> bool:
+    """stat(2) may have shown a newer size, also while the root was being fetched."""
+    return root_ctime(file) is not None if file.removed else root_ctime(file) == file.known.ctime
 
 
 def _first_local_data(file: OpenFile, start: int, end: int) -> range:

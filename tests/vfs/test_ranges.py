@@ -5,10 +5,12 @@ import math
 import os
 import random
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.blocks import holes, tree
+from qunfs.blocks.names import BLOCK_BYTES, NAME_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs import ranges
 from qunfs.vfs.errors import StatusError
@@ -160,3 +162,38 @@ async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount
     await one.write(handle, 6, b"more")
     await ranges_of(one).allocate(handle, PUNCH, 6, 4)
     assert true_size(handle.file.local.fd, handle.file.object, 10, after_a_cut) == 10
+
+
+async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):
+    one, other = mount(), mount()
+    handle, fetch = await new(one, data=b"old"), one.io.know
+
+    async def overtaken_by_stat(file, who):
+        await fetch(file, who)
+        writer = await other.open(file.object)
+        await other.write(writer, file.size, DATA)
+        await other.io.release(writer)
+        one.files.learn(writer.file.known, one.files.cache.now())
+
+    monkeypatch.setattr(one.io, "know", overtaken_by_stat)
+    one.files.cache.forget(handle.file.object)
+    assert await ranges_of(one).seek(handle, 0, hole=True) == 3 + len(DATA)
+
+
+async def test_a_node_that_a_tree_repeats_is_searched_once():
+    names = [bytes([depth + 1]) * NAME_BYTES for depth in range(5)]
+    nodes = [name * tree.FAN_OUT for name in reversed(names[:-1])]
+    vault = Mock(get=AsyncMock(side_effect=nodes * 2))  # down to the first block, then through all
+    everything = range(tree.FAN_OUT**4)
+    assert await holes.first_data(vault, b"\4" + names[4], [], everything) == everything
+
+
+async def test_holes_are_not_told_under_a_lost_lock(start):
+    one = start()
+    hole, target = await new(one, b"hole"), await new(one)
+    await one.io.truncate(hole.file, sattr3(size=BLOCK_BYTES), ALICE)
+    one.io.locker = Mock(keepers={}, admits=Mock(side_effect=StatusError(nfsstat3.NFS3ERR_IO)))
+    with pytest.raises(StatusError):
+        await ranges_of(one).seek(hole, 0, hole=False)
+    with pytest.raises(StatusError):
+        await ranges_of(one).copy(hole, 0, target, 0, BLOCK_BYTES)
