@@ -131,7 +131,7 @@ class KernelPages:
                     await self._layer.catch_up(file)
 
     def returned(self, file: OpenFile, thread: int) -> None:
-        """A thread closes a file, so no more is going to come of its last write."""
+        """A thread closes or locks a file, so no more is going to come of its last write."""
         is_halved = file.replicated is not None and file.replicated.halved is not None
         if is_halved and thread and self._kernel.size_of(file.object).appender[0] == thread:
             note_append(file, False)

@@ -463,5 +463,6 @@ class QunfsOperations(pyfuse3.Operations):
     async def _lock(self, ctx: pyfuse3.RequestContext, inode: int) -> bytes:
         """The context is not last, so a refusal is not tried again: by then :data:`current` is another request's."""
         assert self.locks is not None
+        self._pages.returned(self._handles[current.fh].file, ctx.pid)
         with interruptible(ctx.pid, True):
             return await lock_requests.answer(self.locks, inode, ctx)
