@@ -7,7 +7,7 @@ release then tell the attribute object in one SETATTR (docs/internals/file-layer
 import logging
 import math
 import os
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
@@ -16,8 +16,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.announcing import Announcing
 from qunfs.vfs.appending import note_append, report_whole
-from qunfs.vfs.contents import ContentStore, read_all
+from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, may_read, may_write
 from qunfs.vfs.interface import Contents
@@ -29,11 +30,11 @@ from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
 from qunfs.vfs.roots import is_replicated, may_be_outdated, root_ctime
 from qunfs.vfs.tails import forget_appends
+from qunfs.vfs.taking_over import TakingOver
 
 log = logging.getLogger(__name__)
 
 _FAILURES: Final = (StatusError, OSError, QunfsError)
-_COPIED_BYTES: Final = 1024 * 1024
 
 
 class FileLayer:
@@ -67,10 +68,11 @@ class FileLayer:
         if on_lost_writes is None:
             store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
-        self._mapped: set[OpenFile] = set()
-        """Replicated files to which pages of a mapping have come, while they are open."""
-        self._untold: set[int] = set()
-        """Those of which such pages could not be committed, until :meth:`sync_all` has told it."""
+        self._take_over_if_empty = TakingOver(store, files, self._contents, self.truncate).if_empty
+        self._announcing = announcing = Announcing(store, files, self)
+        self.sync_all, self.before_replacing = announcing.sync_all, announcing.before_replacing
+        self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
+        self.watch_pages = announcing.watch_pages
         self.locker: Locker | None = None
 
     def statvfs(self) -> os.statvfs_result:
@@ -139,43 +141,6 @@ class FileLayer:
         ):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
-    async def _take_over_if_empty(self, file: OpenFile, credentials: Credentials) -> None:
-        """Own a file from now on that has nothing in another store; nothing of what is written there is to be lost.
-
-        Unreported appends belong at the end that the file has now.  Other unreported writes are lost.
-        """
-        if file.known.size or file.removed:
-            return
-        start, file.appended_from = file.appended_from, None
-        was_dirty, fd, writer = file.dirty, file.local.fd, Handle(file, file.writer)
-        old = os.dup(fd) if was_dirty and start is not None and fd is not None else None
-        try:
-            if old is not None:
-                self._store.detach(file.object)  # or the truncation would reuse them
-            if await self._claim_if_empty(file, credentials) and old is not None and start is not None:
-                for offset in range(start, os.fstat(old).st_size, _COPIED_BYTES):
-                    self._contents.write(writer, offset, read_all(old, _COPIED_BYTES, offset), True)
-                was_dirty, file.local.mended_from = False, 0
-        finally:
-            if old is not None:
-                os.close(old)
-            if was_dirty and not file.dirty:
-                file.lose_writes(nfsstat3.NFS3ERR_REMOTE)
-                self._files.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
-
-    async def _claim_if_empty(self, file: OpenFile, credentials: Credentials) -> bool:
-        while file.known.size == 0 and not self._files.is_here(file.known) and not file.removed:
-            try:
-                await self.truncate(file, sattr3(size=0), credentials, guard=file.known.ctime)
-            except StatusError as error:
-                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
-                    raise
-                await self._contents.fetch(file, credentials)
-            else:
-                self._kernel.invalidate(file.object)
-                return True
-        return False
-
     async def _load(self, file: OpenFile, flags: int) -> None:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
         try:
@@ -224,14 +189,9 @@ class FileLayer:
             with suppress(StatusError):
                 await self._contents.fetch(file, file.opener)
         if file.draft is not None and file.draft.has_appends:
-            await self._report_for_another(file)
+            await self.report_for_another(file)
 
-    async def commit_mapped(self) -> None:
-        """Before a name is made, which may announce what a mapping has written: munmap(2) waits for no commit."""
-        for file in list(self._mapped):
-            await self._report_for_another(file)
-
-    async def _report_for_another(self, file: OpenFile) -> None:
+    async def report_for_another(self, file: OpenFile) -> None:
         """If it fails, the writes stay, and their writer is going to hear why."""
         try:
             if file.users:
@@ -299,19 +259,10 @@ class FileLayer:
                 written = self._contents.write(handle, offset, data, appends) if data else 0
                 if file.replicated is not None:
                     if mapped:
-                        self._mapped.add(file)
+                        self._announcing.mapped.add(file)
                     elif halved or file.replicated.halved is not None:
                         note_append(file, halved)
                 return written
-
-    async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
-        """Await a write of mapped pages.  Their program may never hear that it has failed."""
-        try:
-            return await writing
-        except _FAILURES as error:
-            self._files.losses.note(file.object, error)
-            self._untold.add(file.object)
-            raise
 
     async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
         """Have a call change local contents by their descriptor.  It counts as a write, and must keep the size."""
@@ -393,53 +344,17 @@ class FileLayer:
 
     async def fsync(self, handle: Handle) -> None:
         """fsync(2): make contents durable, tell the attribute object, and wait for all queued updates."""
-        await self._make_durable(handle.file)
+        await self.make_durable(handle.file)
         _tell_loss(handle.file)
         self._contents.tell_loss(handle.file)
         await self._gathering.sync()
 
-    async def _make_durable(self, file: OpenFile) -> None:
+    async def make_durable(self, file: OpenFile) -> None:
+        """Sync contents, and tell the attribute object."""
         changes = file.changes
         await self._contents.sync(file)
         await self.report(file)
         file.synced = changes
-
-    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
-        """fsync(2) of a directory: the same for the files that it ``covers``.  One that fails keeps no other back.
-
-        What is lost for good is told once, or a database beside that file would fail for ever.
-        """
-        failures: list[Exception] = []
-        for file in self._files.all():
-            if file.users and not file.removed and file.changes not in (file.synced, file.told) and covers(file.object):
-                failures += await self._sync_for_directory(file)
-            if file.lost is not None and file.is_loss_new and not file.removed and covers(file.object):
-                file.is_loss_new = False
-                failures.append(StatusError(file.lost))
-        try:
-            await self._store.syncing.sync_all(covers)  # closed ones
-        except OSError as error:
-            failures.append(error)
-        await self._gathering.sync()
-        if lost := set(filter(covers, self._untold)):
-            self._untold -= lost
-            failures.append(StatusError(nfsstat3.NFS3ERR_IO))
-        if failures:
-            raise failures[0]
-
-    async def _sync_for_directory(self, file: OpenFile) -> list[Exception]:
-        changes = file.changes
-        try:
-            with self._files.using(file.object):
-                await self._make_durable(file)
-        except OperationGivenUp:
-            raise
-        except _FAILURES as error:
-            is_elsewhere = isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_REMOTE
-            if is_elsewhere or file.object in self._store.syncing.failed:
-                file.told = changes
-            return [error]
-        return []
 
     async def sync(self, file: OpenFile) -> None:
         """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
@@ -447,21 +362,6 @@ class FileLayer:
             await self._contents.sync(file)
             await self._reports.report(file)
         self._contents.tell_loss(file)
-
-    async def before_naming(self, obj: int) -> None:
-        """An object is about to get a new name, which announces its bytes.  Raises why some are not stored."""
-        if (file := self._files.find(obj)) is not None and file.dirty:
-            with self._files.using(obj):
-                await self.report(file)
-        self._files.losses.require_whole(obj)
-
-    async def before_replacing(self, obj: int) -> None:
-        """A file is about to take the name of another.  A power cut must leave one of them, so it is synced first."""
-        file = self._files.find(obj)
-        if not (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
-            return
-        with self._files.using(obj) as file:
-            await (self._store.sync(obj) if file.local.fd is None else self.sync(file))
 
     async def _report_local(self) -> None:
         """After a power cut the replicas' word counts, so they must not be far behind a file that stays open."""
@@ -479,12 +379,11 @@ class FileLayer:
             if handle.file.handles == 1:  # or the next release tries again
                 is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
                 self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL)
-                if handle.file in self._mapped:  # no close(2) has told it
-                    self._untold.add(handle.file.object)
+                self._announcing.lost(handle.file)
             raise
         finally:
             if handle.file.handles == 1:
-                self._mapped.discard(handle.file)
+                self._announcing.mapped.discard(handle.file)
             self._kernel.released(handle)
             self.abandon(handle)
 
