@@ -22,6 +22,7 @@ log = logging.getLogger(__name__)
 NAME: Final = "power.json"
 _FORMAT: Final = 1
 _SPANS_MAX: Final = 64
+_OPEN_END: Final = (1 << 63) - 1
 _RENAMING_NS: Final = 60_000_000_000
 """Between writing the note and giving it its name, at most."""
 
@@ -35,6 +36,11 @@ class Span(NamedTuple):
     """When the folder was opened again."""
     saved: int
     """The last time that contents were made or removed, as far as the disk knew.  It saves such changes in order."""
+
+    def ended(self) -> "Span":
+        """A machine may start with its clock behind.  Then the end stays open until the clock has been set."""
+        now = time.time_ns()
+        return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
 
 
 def boot_id() -> str:
@@ -85,12 +91,13 @@ class PowerCuts:
         self.was_left_synced = note["since"] is None
         if not self.was_left_synced and note["cache"] != self._cache:
             saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
-            spans.append(Span(int(note["since"]), time.time_ns(), saved))
+            spans.append(Span(int(note["since"]), _OPEN_END, saved).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 
     def note(self, since: int | None) -> None:
         """Writes from this time on may be unsynced; None: none are, and the mount ends.  Raises OSError."""
+        self.spans = [span.ended() for span in self.spans]
         with replacing(self._path, "draft") as draft:
             draft.unlink(missing_ok=True)
             with draft.open("x") as file:

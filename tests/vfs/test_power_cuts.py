@@ -181,6 +181,19 @@ async def test_a_cut_costs_later_files_no_look_at_the_disk(machine, monkeypatch)
     assert machine.m.files.seen_here(told) == told
 
 
+async def test_a_machine_may_start_with_its_clock_behind(machine):
+    obj = await machine.file()
+    go_back = machine.snapshot(obj)
+    await machine.m.put(obj, b"more", 10)
+    go_back()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "time_ns", lambda: 1_000_000_000)
+        machine.cut()
+    assert await machine.m.get(obj) == OLD
+    await machine.store.syncing.checkpoint(is_last=True)
+    assert machine.store.cuts.spans[0].until <= time.time_ns()
+
+
 async def test_a_kill_explains_no_loss(machine):
     obj = await machine.file(synced=False)
     os.truncate(machine.path(obj), 4)
