@@ -6,13 +6,16 @@ from typing import Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.notifications import drop_name, to_kernel
+from qunfs.fuse_client.notifications import can_expire, drop_name, expire_name, to_kernel
 from qunfs.fuse_client.places import Place, Places
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.name_cache import NameCache
 
 DROP_S: Final = 1.0
 """How long to wait for the kernel to drop a name.  It needs a lock that the waiting program itself may hold."""
+_NAMES_AT_ONCE: Final = 28
+"""So many of the longest fit into a message to the notifier."""
+_CAN_EXPIRE: Final = can_expire()
 
 
 class Dentries:
@@ -20,6 +23,7 @@ class Dentries:
 
     def __init__(self, places: Places, names: NameCache, top: int = ROOT) -> None:
         self._places, self._names, self._top = places, names, top
+        self._expiring = trio.Lock()
 
     def _inode(self, obj: int) -> int:
         return ROOT if obj == self._top else obj
@@ -59,6 +63,15 @@ class Dentries:
         for place in self._to_drop(obj, lambda place: place.directory != directory):
             with trio.move_on_after(DROP_S):
                 await to_kernel.send(drop_name(self._inode(place.directory), place.name))
+
+    async def expire(self, lease: bytes) -> None:
+        """Have all names asked for again, but those of what is delegated under this lease."""
+        async with self._expiring:  # or a second caller would return before the first one's names are gone
+            self._names.outdate()
+            places = [place for place in self._places.outdate() if not (lease and place.lease == lease)]
+            names = [expire_name(self._inode(place.directory), place.name) for place in places if _CAN_EXPIRE]
+            for first in range(0, len(names), _NAMES_AT_ONCE):
+                await to_kernel.send(*names[first : first + _NAMES_AT_ONCE])
 
     def _to_drop(self, obj: int, chosen: Callable[[Place], bool]) -> list[Place]:
         """Not a name that leads to something else by now: what is mounted below that would be detached."""

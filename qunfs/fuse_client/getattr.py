@@ -53,7 +53,8 @@ class AttributeReader:
         """
         seen = self._files.with_true_use(self._files.seen_here(attributes))
         self._files.kernel.answered(seen.fileid, seen.size)
-        entry_timeout = (asked if bound is None else bound) + self._entry_timeout - self._cache.now()
+        bound = asked if bound is None else bound
+        entry_timeout = bound + self._entry_timeout - self._cache.now() if bound >= self.places.outdated else 0.0
         return entry_attributes(seen, self._cache.left(asked), entry_timeout if entry_timeout > 0.0 else 0.0)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:

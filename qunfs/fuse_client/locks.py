@@ -9,7 +9,10 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
+from qunfs.fuse_client import hooks
+from qunfs.fuse_client.hooks import current
 from qunfs.fuse_client.lock_requests import Conflict, LockRequest
+from qunfs.fuse_client.purposes import call_of
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.locks.table import Request
@@ -23,6 +26,10 @@ _WAL_RANGE: Final = (128, 129)
 _WAL_SUFFIX: Final = b"-shm"
 """Each user of a database in SQLite's WAL mode holds a shared lock there, and shares the file through a mapping."""
 
+_LOOKS_MAX: Final = 10
+_LOOK_S: Final = 0.01
+"""/proc shows a thread's system call only once it sleeps."""
+
 _Owner = tuple[int, Kind]
 
 
@@ -33,6 +40,24 @@ class MountLocks:
         self._locks, self._locker, self._handles, self._names = locks, locks.locker, handles, names
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
         """By file, those who may have locks on it, each with the handle that it has last locked through."""
+
+    def at_once(self) -> bool:
+        """Serve the current request if it is the commonest: for a record lock, with nothing to wait for or to tell."""
+        start, kind, handle = current.offset, current.flags, self._handles.get(current.fh)
+        if current.kind != hooks.Kind.SETLK or handle is None or start == _WAL_RANGE[0]:
+            return False
+        file, who, owner = handle.file, handle.credentials, (current.owner, Kind.RECORD)
+        end, exclusive = start + current.length if current.length else END, kind == fcntl.F_WRLCK
+        lock = Lock(file.object, owner, start, end, exclusive, Kind.RECORD, current.pid, None, b"", False, who.uid)
+        keeper = self._locker.keepers.get(file.object)
+        if keeper is None:
+            return False
+        if kind == fcntl.F_UNLCK:
+            return not file.dirty and file.lost is None and keeper.unlock_at_once(lock)
+        if not keeper.take_at_once(lock, who):
+            return False
+        self.owners.setdefault(lock.obj, {})[owner] = current.fh
+        return True
 
     async def getlk(self, request: LockRequest) -> Conflict | None:
         test = self._locker.test(self._lock_of(request), self._handles[request.fh].credentials)
@@ -49,7 +74,10 @@ class MountLocks:
             return
         if request.is_flock and lock.exclusive and self._shares(lock):
             self._locker.unlock(lock)  # as Linux does: two who both convert must not wait for each other
-        asked = self._locker.request(lock, self._handles[request.fh].credentials, wait=request.waits)
+        who = self._handles[request.fh].credentials
+        asked = self._locker.request(lock, who, wait=request.waits)
+        if isinstance(asked.error, Deadlock) and await _is_of_open_file(request.context.pid):
+            asked = self._locker.request(lock, who, wait=True, may_circle=True)
         if await self._outcome(asked, request) is not None:
             raise pyfuse3.FUSEError(errno.EAGAIN)
         self.owners.setdefault(lock.obj, {})[request.owner, lock.kind] = request.fh
@@ -85,6 +113,12 @@ class MountLocks:
             raise pyfuse3.FUSEError(errno.EDEADLK)
         return await asked.outcome()
 
+    async def before_unlink(self, directory: int, name: bytes) -> None:
+        """Removing a lock file hands over as well: the next holder locks a new one."""
+        obj = self._names.object_at(directory, name)
+        if obj in self.owners and (users := {lock.uid for lock in self._locker.held(obj)}):
+            await self._locks.settle(0, users)
+
     # --- closing: the kernel sends no unlock --------------------------------------------------------------------------
 
     async def flush(self, obj: int, owner: int, flushing: Coroutine[Any, Any, None]) -> None:
@@ -108,6 +142,15 @@ class MountLocks:
         if not known:
             self.owners.pop(obj, None)
         return was_lost
+
+
+async def _is_of_open_file(thread: int) -> bool:
+    """Whether a thread waits for an OFD lock, which any thread may end the wait for.  FUSE does not tell."""
+    for _ in range(_LOOKS_MAX):
+        if call := call_of(thread).split():
+            return int(call[2], 16) == fcntl.F_OFD_SETLKW
+        await trio.sleep(_LOOK_S)
+    return False
 
 
 async def _until_done(asked: Request) -> None:

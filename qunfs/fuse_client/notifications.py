@@ -7,6 +7,7 @@ nor would those requests.  Therefore another process does the waiting (notifier.
 import fcntl
 import logging
 import os
+import re
 import socket
 import struct
 import subprocess
@@ -24,6 +25,7 @@ log = logging.getLogger(__name__)
 
 _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
 _INVAL_INODE, _INVAL_ENTRY, _STORE = 2, 3, 4
+_EXPIRE_ONLY: Final = 1
 _END_S: Final = 1.0
 """How long a mount that ends waits for the notifier."""
 
@@ -36,6 +38,16 @@ def drop_pages(inode: int) -> bytes:
 def drop_name(directory: int, name: bytes) -> bytes:
     """It waits for the directory's lock."""
     return _notification(_INVAL_ENTRY, struct.pack("=QI4x", directory, len(name)) + name + b"\0")
+
+
+def expire_name(directory: int, name: bytes) -> bytes:
+    """The kernel looks it up before the next use, and detaches nothing if it holds.  Needs :func:`can_expire`."""
+    return _notification(_INVAL_ENTRY, struct.pack("=QII", directory, len(name), _EXPIRE_ONLY) + name + b"\0")
+
+
+def can_expire() -> bool:
+    """Older kernels take that for :func:`drop_name`."""
+    return [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 2]
 
 
 def store(inode: int, offset: int, data: bytes) -> bytes:

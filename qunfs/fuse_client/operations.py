@@ -145,7 +145,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     def use_locks(self, locks: FileLocks) -> None:
         """Before mounting, if the service is that of ``locks``."""
-        locks.attach(self._layer, self._files, self._pages)
+        locks.attach(self._layer, self._files, self._pages, self._dentries.expire)
         self.locks = MountLocks(locks, self._handles, self._names)
 
     def init(self) -> None:
@@ -273,6 +273,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        if self.locks is not None and self.locks.owners:
+            await self.locks.before_unlink(parent_inode, name)
         unlink = partial(self._namespace.unlink, parent_inode, name, ctx)
         await self._unlinking.run(parent_inode, name, self._credentials.of(ctx), unlink)
 
@@ -291,6 +293,8 @@ class QunfsOperations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> None:
         await self._layer.commit_mapped()
+        if self.locks is not None and self.locks.owners:
+            await self.locks.before_unlink(parent_inode_new, name_new)
         source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
         before = self._layer.before_replacing, self._layer.before_naming
         rename = partial(self._namespace.rename, *source, *target, flags, ctx, *before)
@@ -451,8 +455,8 @@ class QunfsOperations(pyfuse3.Operations):
     # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
 
     async def _other_request(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        if current.kind in (Kind.GETLK, Kind.SETLK, Kind.FLOCK):
-            return await self._lock(ctx, inode)
+        if current.kind <= Kind.FLOCK:
+            return b"" if self.locks is not None and self.locks.at_once() else await self._lock(ctx, inode)
         return await self._range()
 
     @handler

@@ -1,5 +1,6 @@
 """The names under which the kernel was told of objects.  Its requests name only objects, not how it came to them."""
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -49,6 +50,8 @@ class Places:
         self._lifetime_s, self._now, self._capacity = lifetime_s + SLACK_S, now, capacity
         self._of: OrderedDict[int, tuple[Place, ...]] = OrderedDict()
         self._incomplete_until = 0.0
+        self.outdated = -math.inf
+        """Names that were asked for before this must not be cached."""
 
     def of(self, obj: int) -> tuple[Place, ...]:
         """The one that was told last comes last."""
@@ -111,6 +114,17 @@ class Places:
         """Nobody knows what an update of this mount has done to an object."""
         for place in self.of(obj):
             place.lease = b""
+
+    def outdate(self) -> list[Place]:
+        """The names that the kernel may have cached since this was last called."""
+        now, cached = self._now(), list[Place]()
+        oldest = max(self.outdated + self._lifetime_s, now + SLACK_S)
+        for places in reversed(self._of.values()):
+            if places[-1].until < now - self._lifetime_s:  # they are in order, but for the age that each was told with
+                break
+            cached += [place for place in places if place.until >= oldest and not place.is_dropped]
+        self.outdated = now
+        return cached
 
     def may_lack(self, obj: int) -> bool:
         """Whether the kernel may have a name of an object for which there was no room here."""

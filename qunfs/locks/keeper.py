@@ -15,7 +15,7 @@ from qunfs.locks.bell import RELY_S, Bell
 from qunfs.locks.claims import Claim, Claims, View
 from qunfs.locks.errors import FileRemoved, LockLost, NoLocks
 from qunfs.locks.probes import Probes, is_confirmed
-from qunfs.locks.ranges import EVERYTHING, Kind, Lock, Span, covers, distinct, in_the_way
+from qunfs.locks.ranges import EVERYTHING, Kind, Lock, Span, covers, distinct, in_the_way, including
 from qunfs.locks.surroundings import Cached, Moment, Runtime
 from qunfs.locks.table import Request, Table
 from qunfs.objects.codes import nfsstat3
@@ -53,6 +53,8 @@ class Shared:
     has_room: Callable[[], bool]
     """For another claim that outlasts its locks."""
     on_loss: Callable[["Keeper", list[Lock]], None]
+    keeps_removed: bool = False
+    """Whether the front end goes on with a copy of its own when an open file is removed."""
     is_closing: bool = False
     keeps_held: bool = False
     """Whether a locker that closes leaves what its owners hold to the next run."""
@@ -109,6 +111,28 @@ class Keeper:
         if any(lock.owner == request.lock.owner for lock in self.table.lost):
             self.table.end(request, error=LockLost())
         self.changed()
+
+    def take_at_once(self, lock: Lock, who: Credentials) -> bool:
+        """What :meth:`add` comes to if all is quiet; otherwise False.  The lock has its user already."""
+        table, now = self.table, self._runtime.now()
+        if not self._is_quiet() or not self.is_reliable(now) or (table.held and table.obstacle(lock) is not None):
+            return False
+        self._who, self._used = who, now.monotonic
+        self.users.add(lock.uid)
+        table.held = including(table.held, lock) if table.held else [lock]
+        return True
+
+    def unlock_at_once(self, gap: Lock) -> bool:
+        if not self._is_quiet():
+            return False
+        self.table.unlock(gap)
+        self._used = self._runtime.now().monotonic
+        return True
+
+    def _is_quiet(self) -> bool:
+        table = self.table
+        is_busy = self._is_removed or self._discards or table.requests or table.offers or table.lost
+        return self._is_alone and not is_busy
 
     def changed(self) -> None:
         """After any change of the table."""
@@ -260,7 +284,7 @@ class Keeper:
         if not self._is_removed and self._is_outdated():
             await self._publish()
         if self._is_removed:
-            self._serve_removed()
+            await self._serve_removed()
             return True
         has_acted = await self._meet_others([request for request in requests if not request.is_done])
         return not has_acted and (self._is_full or not self._is_outdated())
@@ -401,6 +425,10 @@ class Keeper:
     async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         sent, rings, who = self._runtime.now(), self._rings, self._who
         view = await operation
+        if self.claim is not None and view.status is nfsstat3.NFS3ERR_STALE and not view.claims:
+            await self._shared.bell.hear()
+            if not self._is_rung():  # it is buried with the file: a revocation would have rung
+                view = view._replace(claims=(self.claim,))
         self._vouched = who
         self._shared.bell.vouch(who)
         self._is_removed = view.status is nfsstat3.NFS3ERR_STALE
@@ -437,12 +465,15 @@ class Keeper:
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
             self._company, self._is_alone, self._is_greedy = now, False, False
 
-    def _serve_removed(self) -> None:
-        """Claims change no more.  The file is this locker's if it alone had one, or if none had and it removed it."""
-        self._rings_answered = self._rings
-        is_foreign = not all(map(self._shared.is_predecessor, self._others))
-        if not is_foreign and (self.claim is not None or self._others or self._shared.cached.has_removed(self.obj)):
+    async def _serve_removed(self) -> None:
+        """Claims change no more.  A locker goes on alone if it alone had one, or with a copy of its own."""
+        shared = self._shared
+        if not self._is_alone and shared.keeps_removed:
+            # Its programs must find the name gone, or they would take this lock for that of the next file there.
+            self._is_alone = await self._patiently(lambda: shared.cached.refresh(self.obj)) is None
+        elif (self.claim is not None or self._others) and all(map(shared.is_predecessor, self._others)):
             self._is_alone = True
+        self._rings_answered = self._rings
         self._serve(() if self.claim is None else self.claim.held, self._runtime.now())
         if not self.is_discarding():
             self._refuse(self._free_requests(), FileRemoved())

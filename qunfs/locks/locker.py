@@ -54,14 +54,21 @@ class Locker:
     # --- locking ------------------------------------------------------------------------------------------------------
 
     def request(
-        self, lock: Lock, who: Credentials, *, wait: bool = False, offer: bool = False, reclaim: bool = False
+        self,
+        lock: Lock,
+        who: Credentials,
+        *,
+        wait: bool = False,
+        offer: bool = False,
+        reclaim: bool = False,
+        may_circle: bool = False,
     ) -> Request:
         """``reclaim``: it ends in LockLost unless the last run's claim covers it, and has never been revoked."""
         lock = lock._replace(uid=who.uid)
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
         keeper.add(request)
-        if not request.is_done and wait and lock.kind != Kind.FLOCK and self._closes_circle(lock):
+        if not request.is_done and wait and not may_circle and lock.kind != Kind.FLOCK and self._closes_circle(lock):
             keeper.table.end(request, error=Deadlock())
         return request
 
@@ -181,6 +188,10 @@ class Locker:
             callback(locks)
 
     # --- beginning and end --------------------------------------------------------------------------------------------
+
+    def keep_removed(self) -> None:
+        """The front end has its own copy of a removed file, so that file's locks are its own too."""
+        self._shared.keeps_removed = True
 
     def begin_grace(self, who: Credentials) -> None:
         """Answer for the claims of the last run, so that its locks can be reclaimed."""

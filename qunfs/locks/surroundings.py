@@ -47,6 +47,3 @@ class Cached(Protocol):
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
         """A claim is lost, or that has failed: drop the same.  With ``obj`` 0, only what the users have written."""
-
-    def has_removed(self, obj: int) -> bool:
-        """Whether it was this front end that took the file's last name."""

@@ -341,7 +341,6 @@ class Files:
 
     def removed_elsewhere(self, file: OpenFile) -> None:
         """The service does not know an open file any more."""
-        file.removed_elsewhere |= not file.removed
         self.removed(file.object, file.known)
 
 

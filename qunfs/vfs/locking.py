@@ -5,7 +5,7 @@ import logging
 import os
 import socket
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from hashlib import blake2b
 from typing import Any, Final, Protocol
 
@@ -18,12 +18,13 @@ from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
+from qunfs.vfs.roots import root_ctime
 
 log = logging.getLogger(__name__)
 
@@ -47,16 +48,24 @@ class FileLocks:
     _layer: FileLayer
     _files: Files
     _pages: Pages
+    _expire_names: Callable[[bytes], Awaitable[None]] | None
 
     def __init__(self, service: MetadataService, client: int, place: bytes, label: str, nursery: trio.Nursery) -> None:
         run = os.urandom(RUN_BYTES)
         self.locker: Final = Locker(service.core, TrioRuntime(nursery), self, client, place, run, label)
         self.service: Final = service.through(Fence(service.core, self.locker))
 
-    def attach(self, layer: FileLayer, files: Files, pages: Pages) -> None:
-        """Before the first lock."""
-        self._layer, self._files, self._pages = layer, files, pages
+    def attach(
+        self,
+        layer: FileLayer,
+        files: Files,
+        pages: Pages,
+        expire_names: Callable[[bytes], Awaitable[None]] | None = None,
+    ) -> None:
+        """Before the first lock.  ``expire_names`` ends the caching of all names but those under a lease."""
+        self._layer, self._files, self._pages, self._expire_names = layer, files, pages, expire_names
         layer.locker = self.locker
+        self.locker.keep_removed()
 
     async def unlock(self, gap: Lock) -> None:
         """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
@@ -79,33 +88,56 @@ class FileLocks:
     # --- for the locker -----------------------------------------------------------------------------------------------
 
     async def refresh(self, obj: int) -> None:
-        """A lock may guard other files too, so no attributes stay."""
-        for other in {obj, *self._files.cache.forget_fresh()}:
-            self._files.kernel.invalidate(other)
+        """A lock may guard other files too, so no names, attributes or outdated pages stay."""
+        gathering = self._files.gathering
+        if self._expire_names is not None:
+            await self._expire_names(gathering.lease())
+        for known in {obj, *self._files.cache.forget_fresh()}:
+            self._files.kernel.invalidate(known)
+        async with trio.open_nursery() as nursery:
+            for other in self._files.all():
+                if other.object != obj and other.replicated is not None and not gathering.lease_on(other.object):
+                    nursery.start_soon(self._refresh_other, other)
         file = self._files.find(obj)
         if file is None or file.removed:
             return
         with self._files.using(obj):
-            try:
-                await self._layer.know(file, file.opener)
-            except StatusError as error:
-                if error.status not in GONE:
-                    raise
+            await self._know(file)
             if file.replicated is not None:
                 await self._pages.refresh(file)
+
+    async def _refresh_other(self, file: OpenFile) -> None:
+        """A mapping never has the kernel ask for attributes."""
+        if not file.handles or file.removed:
+            return
+        with self._files.using(file.object):
+            before = root_ctime(file)
+            with contextlib.suppress(StatusError, OSError, QunfsError):  # whoever reads it is going to hear why
+                await self._know(file)
+                if root_ctime(file) == before:
+                    return
+            with contextlib.suppress(StatusError, OSError, QunfsError):
+                await self._pages.refresh(file)
+
+    async def _know(self, file: OpenFile) -> None:
+        try:
+            await self._layer.know(file, file.opener)
+        except StatusError as error:
+            if error.status not in GONE:
+                raise
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
         for file in self._guarded(obj, users):
             try:
                 if file.users:
                     with self._files.using(file.object):
-                        await self._commit(file, is_locked=file.object == obj)
-            except (StatusError, OSError, QunfsError):
-                if file.object == obj:  # of any other, its writer is going to hear
+                        await self._commit(file)
+            except (StatusError, OSError, QunfsError) as error:
+                if file.object == obj or isinstance(error, OperationGivenUp):  # of others, their writers hear
                     raise
 
-    async def _commit(self, file: OpenFile, *, is_locked: bool) -> None:
-        if is_locked and file.replicated is not None:
+    async def _commit(self, file: OpenFile) -> None:
+        if file.replicated is not None:
             await self._pages.write_back(file)
         async with file.lock:  # a commit under way may name the claim
             pass
@@ -131,14 +163,15 @@ class FileLocks:
             file.lose_writes(nfsstat3.NFS3ERR_IO)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
-        """The locked file, last, and those that its users have written."""
+        """The locked file, last, and those that its users have written or may have mapped."""
         files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
-        written = [file for file in files if file.object != obj and file.dirty and file.writer.uid in users]
+        written = [file for file in files if file.object != obj and _may_have_written(file, users)]
         return written + [file for file in files if file.object == obj]
 
-    def has_removed(self, obj: int) -> bool:
-        file = self._files.find(obj)
-        return file is not None and file.removed and not file.removed_elsewhere
+
+def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
+    may_be_mapped = file.can_be_mapped and file.replicated is not None and file.opener.uid in users
+    return may_be_mapped or (file.dirty and file.writer.uid in users)
 
 
 def place_of(store: ContentStore) -> bytes:

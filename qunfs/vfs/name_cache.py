@@ -16,6 +16,7 @@ While updates of this mount are under way, a newer ctime is most likely theirs: 
 Answers of such updates that overtake each other wait, and nothing is told of the directory, until the gap is filled.
 """
 
+import math
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping
@@ -104,6 +105,7 @@ class NameCache:
         self._capacity = capacity
         self._lifetime_s = lifetime_s
         self._now = now
+        self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
         self._removed: deque[tuple[int, bytes]] = deque()
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
@@ -142,6 +144,8 @@ class NameCache:
         """What a name is bound to, if that was so at a time less than the entry time-out ago."""
         known = self._directories.get(directory)
         if known is None or known.early or known.asked + self._lifetime_s <= self._now():
+            return None
+        if known.asked < self._outdated:
             return None
         key = (directory, name)
         held = self._bound.get(key)
@@ -222,6 +226,10 @@ class NameCache:
             self.found(wcc.after, names.items(), asked)
         for name, obj in names.items():
             self.learn(directory, name, obj)
+
+    def outdate(self) -> None:
+        """Each directory must be seen again before its names count as known."""
+        self._outdated = self._now()
 
     def drop(self, directory: int) -> None:
         """Nothing is known of a directory any more, hints apart."""

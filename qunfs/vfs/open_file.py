@@ -96,7 +96,6 @@ class OpenFile:
     opener: Credentials = SUPERUSER
     """Who last opened it: the client may ask in that name."""
     removed: bool = False
-    removed_elsewhere: bool = False
     doubted: bool = False
     """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)

@@ -25,6 +25,9 @@ def note(*what) -> None:
 class Locks:
     owners = ()
 
+    def at_once(self):
+        return False
+
     async def getlk(self, request):
         return {7: Conflict(fcntl.F_WRLCK, 7, 8, 0), 100: Conflict(fcntl.F_RDLCK, 100, END, 1)}.get(request.start)
 

@@ -15,6 +15,22 @@ def count(path, times, how):
         take(fd, fcntl.LOCK_UN)
 
 
+def count_by_name(path, times):
+    """The same under a lock file that its holder removes."""
+    fd, name, left = os.open(path, os.O_RDWR), f"{path}.lock", int(times)
+    while left:
+        with open(name, "a") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                is_current = os.path.samestat(os.fstat(lock.fileno()), os.stat(name))
+            except FileNotFoundError:
+                continue
+            if is_current:
+                os.pwrite(fd, b"%d" % (int(os.pread(fd, 20, 0)) + 1), 0)
+                os.unlink(name)
+                left -= 1
+
+
 def insert(path, times):
     database = sqlite3.connect(path, timeout=600, isolation_level=None)
     for _ in range(int(times)):

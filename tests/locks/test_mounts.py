@@ -10,6 +10,7 @@ import sqlite3
 import struct
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
@@ -171,9 +172,65 @@ def test_a_lock_follows_a_rename_and_outlasts_the_last_name(paths):
         with refused(errno.EAGAIN):
             fcntl.flock(other, TRY)
         moved.unlink()
-        with refused(errno.ESTALE):
-            fcntl.flock(other, TRY)
         fcntl.lockf(fd, TRY)
+        fcntl.flock(other, TRY)
+        assert os.fstat(other).st_nlink == 0
+
+
+def test_a_lock_file_that_each_holder_removes(paths):
+    together("count_by_name", [*paths, paths[0]], 6)
+    assert paths[1].read_bytes() == b"18"
+
+
+def test_names_go_with_the_lock(machines, paths):
+    old = paths[0].with_name("old")
+    old.touch()
+    with machines.mounted(2, "entry_timeout=600,attr_timeout=600") as third, opened(third / paths[0].name) as other:
+        assert (third / "old").exists()
+        with opened(paths[0]) as fd:
+            fcntl.flock(fd, TRY)
+            old.rename(old.with_name("new"))
+        fcntl.flock(other, fcntl.LOCK_EX)
+        assert not (third / "old").exists()
+
+
+def test_mapped_pages_of_other_files_go_with_the_lock(paths):
+    data = [path.with_name("mapped") for path in paths]
+    data[0].write_bytes(b"old")
+    with contextlib.ExitStack() as stack:
+        fd, other, *mapped = [stack.enter_context(opened(path)) for path in (*paths, *data)]
+        ours, theirs = [stack.enter_context(mmap.mmap(one, 3)) for one in mapped]
+        assert theirs[:] == b"old"
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        ours[:] = b"new"
+        fcntl.flock(fd, fcntl.LOCK_UN)
+        fcntl.flock(other, fcntl.LOCK_EX)
+        assert theirs[:] == b"new"
+
+
+def test_open_files_that_wait_for_each_other_get_no_edeadlk(paths):
+    with opened(paths[0]) as fd, opened(paths[0]) as other, ThreadPoolExecutor() as pool:
+        ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 0, 1)
+        ofd(other, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 1, 1)
+        waits = [pool.submit(ofd, one, fcntl.F_OFD_SETLKW, fcntl.F_WRLCK, at, 1) for one, at in ((fd, 1), (other, 0))]
+        done, _ = wait(waits, 1)
+        ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, 0, 1)
+        ofd(other, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, 1, 1)
+        assert not done
+        assert [one.exception() for one in waits] == [None, None]
+
+
+def test_record_locks_within_a_mount_that_is_alone(paths):
+    with opened(paths[0]) as fd, opened(paths[0]) as other:
+        for _ in range(2):
+            ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, 0, 10)
+            ofd(other, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, 5, 10)
+            with refused(errno.EAGAIN):
+                ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 0, 6)
+            ofd(other, fcntl.F_OFD_SETLK, fcntl.F_UNLCK)
+        ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 0, 6)
+        with opened(paths[1]) as far:
+            assert ofd(far, fcntl.F_OFD_GETLK, fcntl.F_RDLCK) == (fcntl.F_WRLCK, 0, 6)
 
 
 def test_the_kernel_keeps_locks_of_directories_to_itself(both):

@@ -44,6 +44,7 @@ def work(
     The steps are untar, find, md5sum, git-commit, git-clone, git-status, make, rsync, rsync-again, rm and cold-read,
     which follows a remount and stays out of the mean.  They run on a mount, on a plain pyfuse3 passthrough and on the
     directory beneath, in turns.  Each ends with an fsync of the top directory, and its result is checked.
+    Two more run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten.
 
     \b
     Example:
@@ -57,10 +58,10 @@ def work(
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
     from qunfs.bench.workloads.work import turns
-    from qunfs.bench.workloads.work.steps import NAMES, Job
+    from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job
     from qunfs.host.fuse_checks import require_fuse
 
-    names = chosen(steps, NAMES, "step")
+    names = chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step") if steps else NAMES
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:

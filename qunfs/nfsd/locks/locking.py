@@ -42,10 +42,6 @@ class ServerLocks:
         """Nobody knows whose the writes are.  Clients that are not fenced send theirs again."""
         await self.data.discard()
 
-    def has_removed(self, _obj: int, /) -> bool:
-        """No client has a removed file open."""
-        return False
-
 
 @contextlib.asynccontextmanager
 async def server_locks(service: MetadataService, client: int, store: ContentStore) -> AsyncIterator[ServerLocks]:

@@ -1,6 +1,8 @@
 """What is run, and what must come of it: the same as in an ordinary directory."""
 
+import shlex
 import shutil
+import sys
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -52,13 +54,29 @@ STEPS: Final = (
 )
 NAMES: Final = tuple(step.name for step in STEPS)
 
+_SQLITE: Final = f'{shlex.quote(sys.executable)} -I -S "$SOURCE/rows.py"'
+_ROWS: Final = """import sqlite3, sys
+run = sqlite3.connect("rows.db", isolation_level=None).execute
+run("create table if not exists t (x)")
+if sys.argv[1] == "insert":
+    print(sum(run("insert into t values (?)", (n,)).rowcount for n in range({0})))
+else:
+    print(sum(run("select x from t where rowid = ?", (n % {0} + 1,)).fetchall()[0][0] for n in range(10 * {0})))
+"""
+ON_REQUEST: Final = (
+    Step("sqlite-insert", (), f"{_SQLITE} insert"),
+    Step("sqlite-select", (), f"{_SQLITE} select", ("sqlite-insert",)),
+)
+"""Each statement is a transaction."""
+
 FILES_PER_TARGET: Final = 8
 
 
 def steps_for(names: Collection[str]) -> list[Step]:
     """These steps and those that they need, in the order in which they run."""
-    needed = {name for step in STEPS if step.name in names for name in (step.name, *step.needs)}
-    return [step for step in STEPS if step.name in needed]
+    steps = (*STEPS, *ON_REQUEST)
+    needed = {name for step in steps if step.name in names for name in (step.name, *step.needs)}
+    return [step for step in steps if step.name in needed]
 
 
 class Job:
@@ -84,6 +102,7 @@ class Job:
     def _make_input(self) -> None:
         files = tree.generate(self.source / "tree", self.entries, self.seed)
         (self.source / "Makefile").write_text(_makefile(files))
+        (self.source / "rows.py").write_text(_ROWS.format(self.entries))
         self.run("tar --sort=name -cf tree.tar tree", self.source)
         if "git-clone" in self.measured:
             self.run(f"{_COMMIT} && git repack -adq --window=0", self.source)
