@@ -1,0 +1,52 @@
+"""Broken rules of asking, by their numbers."""
+
+from qunfs.locks import probes
+from qunfs.locks.keeper import Keeper
+from qunfs.locks.locker import Locker
+from qunfs.objects import locks
+from qunfs.protocol.model import lease
+from tests.mutants.locks.claims import HARD, RULES, _nothing
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/locks.md, asking"
+
+
+@mutant("1: a question rings", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")
+def questions_do_not_ring() -> None:
+    """A holder that lives is revoked, and goes on relying on its claim."""
+    returns(locks._ring, None, inside=locks.ask)
+
+
+@mutant("1: a bell is nothing else", WHERE, f"{HARD}::test_nobody_can_give_a_bell_another_type")
+def bells_take_any_type() -> None:
+    """Any client keeps any other from locking."""
+    returns(lease.is_bell, False)
+
+
+@mutant("2: only an answer refuses", WHERE, f"{RULES}::test_a_claim_without_a_lock_refuses_nobody")
+def claims_refuse_by_themselves() -> None:
+    """A lock that nobody holds gives EAGAIN."""
+    returns(probes.is_confirmed, True)
+
+
+@mutant(
+    "2: or many that say nothing",
+    WHERE,
+    f"{HARD}::test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_not_wait",
+)
+def holders_may_be_busy_for_ever() -> None:
+    """A lock that does not wait never returns."""
+    wrap(probes.is_confirmed, lambda real, claim, request: claim.is_exact and real(claim, request))
+
+
+@mutant("3: no ring is missed", WHERE, f"{RULES}::test_rings_that_the_bell_has_forgotten_are_answered")
+def forgotten_rings_are_missed() -> None:
+    """Rings for other files have a holder revoked."""
+    wrap(Locker._rung, lambda real, self, files, _: real(self, files, True))
+
+
+@mutant("4: a busy holder answers", WHERE, f"{RULES}::test_a_slow_commit_costs_no_lock_and_refuses_nobody")
+def busy_holders_are_silent() -> None:
+    """A long commit costs the claim, and fails."""
+    replace(Keeper._show_life, _nothing)

@@ -1,0 +1,136 @@
+"""Broken rules of claims, by their numbers."""
+
+from unittest.mock import ANY
+
+from qunfs.locks.keeper import Keeper
+from qunfs.locks.locker import Locker
+from qunfs.objects import locks
+from qunfs.vfs.locking import FileLocks
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/locks.md, claims"
+RULES = "tests/locks/test_rules.py"
+HARD = "tests/locks/test_hard_cases.py"
+SEES = f"{RULES}::test_the_next_holder_sees_what_was_written"
+
+
+async def _nothing(*_: object) -> None:
+    pass
+
+
+@mutant("1: claims do not exclude each other", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")
+def wishes_are_always_granted() -> None:
+    """Replicas give a range to two claims."""
+    returns(locks._File.is_free, True, inside=locks._File.serve)
+
+
+@mutant("1: nor by their own word", WHERE, f"{HARD}::test_a_claim_cannot_say_that_it_holds_what_another_does")
+def claims_hold_what_they_say() -> None:
+    """A client takes a range by publishing that it has it."""
+    returns(locks._File.is_free, True, inside=locks.publish)
+
+
+@mutant("1: only its client publishes", WHERE, f"{RULES}::test_a_claim_is_its_clients_alone")
+def anybody_publishes_any_claim() -> None:
+    """A client gives another's claim back."""
+    returns(locks.client_of, ANY, inside=locks.publish)
+
+
+@mutant("1: the user may open the file", WHERE, f"{RULES}::test_who_may_not_open_a_file_cannot_hold_it_up")
+def anybody_claims_any_file() -> None:
+    """A client holds up, and breaks the locks of, files that it cannot read."""
+    returns(locks._File.may_open, True)
+
+
+@mutant("1: claims are bounded", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
+def claims_without_number() -> None:
+    """A client makes a file's object grow."""
+    returns(locks._File.has_room, True)
+
+
+@mutant("1: so are their ranges", WHERE, f"{HARD}::test_the_spans_of_a_claim_are_bounded")
+def spans_without_number() -> None:
+    """A client makes its claim grow."""
+    wrap(locks._spans, lambda real, spans, _: real(spans, len(spans)))
+
+
+@mutant("2: alone, it keeps everything", WHERE, f"{RULES}::test_a_locker_that_is_alone_makes_no_operation_for_a_lock")
+def lockers_are_never_alone() -> None:
+    """Every lock costs a round trip."""
+    returns(Keeper._has_everything, False)
+
+
+@mutant("2: for a minute", WHERE, f"{RULES}::test_nothing_stays_of_lockers_that_are_idle_or_have_ended")
+def idle_claims_stay() -> None:
+    """A mount has a claim on every file that was ever locked there."""
+    returns(Keeper._is_unused_for, False)
+
+
+@mutant("3: claims are served in turn", WHERE, f"{RULES}::test_a_waiter_does_not_starve_behind_a_loop")
+def the_last_holder_is_served_first() -> None:
+    """A mount that locks in a loop keeps the lock."""
+    wrap(locks._File.serve, lambda real, self, last: real(self, last[:-1]))
+
+
+@mutant(
+    "3: what is unlocked goes back",
+    WHERE,
+    f"{HARD}::test_a_waiter_does_not_starve_behind_locks_that_are_shorter_than_a_round_trip",
+)
+def ranges_are_handed_on_within_a_locker() -> None:
+    """Two programs of one mount keep a lock between them."""
+    replace(Keeper._unspent, lambda self, claim: list(claim.held))
+
+
+@mutant("4: the file is read anew", WHERE, SEES)
+def locks_refresh_nothing() -> None:
+    """A holder reads what it had cached before."""
+    replace(FileLocks.refresh, _nothing)
+
+
+@mutant("5: the file is committed first", WHERE, SEES)
+def claims_shrink_before_the_commit() -> None:
+    """The next holder misses the last one's writes."""
+    returns(Keeper._must_settle, False)
+
+
+@mutant("5: with what else its users have written", WHERE, SEES)
+def only_the_locked_file_is_committed() -> None:
+    """The next holder misses writes to the files that the lock guards."""
+    wrap(FileLocks._guarded, lambda real, self, obj, _: real(self, obj, ()), inside=FileLocks.settle)
+
+
+@mutant("5: unlocking commits", WHERE, f"{RULES}::test_unlocking_commits")
+def unlocking_commits_nothing() -> None:
+    """A program does not hear that its writes have failed."""
+    returns(FileLocks._ends_writing, False)
+
+
+@mutant("5: what cannot be committed is dropped", WHERE, f"{RULES}::test_what_cannot_be_committed_does_not_land_later")
+def failed_commits_are_kept() -> None:
+    """They land on the next holder's bytes."""
+    returns(Keeper._doom, None, inside=Keeper._settle)
+    replace(Keeper._discard, _nothing, inside=Keeper._settle)
+
+
+@mutant("5: and no lock is lost by that", WHERE, f"{HARD}::test_a_full_disk_costs_no_lock")
+def failed_commits_cost_the_lock() -> None:
+    """Anybody gets the lock of a holder whose disk is full."""
+    replace(Keeper._doom, lambda self, _: self.lose(), inside=Keeper._settle)
+
+
+@mutant("6: a removed file has one locker", WHERE, f"{RULES}::test_a_removed_file_is_not_locked_twice")
+def removed_files_are_everybodys() -> None:
+    """Its holder and a waiter both go on alone."""
+    wrap(Locker._is_predecessor, lambda real, self, claim: real(self, claim) or _knows_of_a_removal(self))
+
+
+def _knows_of_a_removal(locker: Locker) -> bool:
+    return any(keeper._is_removed for keeper in locker.keepers.values())
+
+
+@mutant("6: which may be the remover", WHERE, f"{RULES}::test_a_removed_file_without_claims_is_the_removers")
+def everybody_is_the_remover() -> None:
+    """Two mounts lock a removed file that had no claims."""
+    returns(FileLocks.has_removed, True)

@@ -1,0 +1,163 @@
+"""Broken rules of revoking and fencing, by their numbers."""
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+from qunfs.locks import probes
+from qunfs.locks.bell import RELY_S, Bell
+from qunfs.locks.fence import Fence
+from qunfs.locks.keeper import Keeper
+from qunfs.locks.locker import Locker
+from qunfs.locks.surroundings import Moment
+from qunfs.objects import locks
+from qunfs.protocol.client.group import Group
+from qunfs.protocol.model.operation import Context
+from qunfs.vfs.locking import FileLocks
+from tests.mutants.locks.claims import HARD, RULES
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/locks.md, revoking and fencing"
+SILENT = f"{RULES}::test_a_silent_holder_loses_after_the_stated_time_and_has_stopped_before"
+LOSER = f"{RULES}::test_a_holder_that_has_lost_changes_nothing_until_it_unlocks"
+CLOCKS = f"{HARD}::test_either_clock_ends_the_reliance"
+UNDER_WAY = f"{RULES}::test_a_change_under_way_at_the_loss_is_not_acknowledged"
+
+
+def _with_second_argument(value: object) -> Callable[..., Any]:
+    def around(real: Callable[..., Any], views: object, context: Context) -> Any:
+        argument = (context.argument[0], value, *context.argument[2:])
+        return real(views, Context(context.objects, argument, context.credentials, context.client_time, context.lease))
+
+    return around
+
+
+@mutant("1: a silent claim is revoked", WHERE, SILENT)
+def silent_claims_stay() -> None:
+    """A dead holder keeps its locks."""
+    returns(probes.Probes.unanswered, 0)
+
+
+@mutant("1: after 20 s", WHERE, SILENT)
+def claims_are_revoked_early() -> None:
+    """Its holder still relies on it."""
+    probes.SILENCE_S = RELY_S - 5
+
+
+@mutant(
+    "1: unless it has answered", WHERE, f"{HARD}::test_an_answer_that_comes_just_before_the_revocation_saves_the_claim"
+)
+def answers_do_not_stop_a_revocation() -> None:
+    """A holder that has answered, and so relies on its claim, loses it."""
+    wrap(locks.revoke, _with_second_argument(0))
+
+
+@mutant("1: for good", WHERE, f"{HARD}::test_a_revoked_claim_does_not_come_back_with_a_late_answer")
+def revoked_claims_come_back() -> None:
+    """A holder never learns that another has had its lock meanwhile."""
+    wrap(locks.publish, _with_second_argument(True))
+
+
+@mutant("1: an outage does not count", WHERE, f"{RULES}::test_locks_outlast_an_outage_of_all")
+def outages_count_as_silence() -> None:
+    """Who is back first takes the others' locks."""
+    probes._STEP_MAX_S = math.inf
+
+
+@mutant("2: reliance ends", WHERE, f"{RULES}::test_a_holder_that_is_cut_off_grants_nothing")
+def claims_are_relied_on_for_ever() -> None:
+    """A holder that is cut off goes on granting."""
+    returns(Keeper.is_reliable, True)
+
+
+@mutant("2: it counts from sending", WHERE, f"{HARD}::test_a_late_answer_of_the_bell_prolongs_nothing")
+def reliance_counts_from_the_answer() -> None:
+    """An answer that was long on its way hides a question."""
+    wrap(Bell._renew, lambda real, self, _: real(self, self._runtime.now()))
+
+
+@mutant("2: all is answered", WHERE, f"{HARD}::test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck")
+def hearing_counts_as_answering() -> None:
+    """A holder that can query and not update relies on a revoked claim."""
+    returns(Keeper._is_rung, False, inside=Keeper._since)
+
+
+@mutant("2: by the wall clock", WHERE, CLOCKS)
+def suspends_do_not_count() -> None:
+    """A machine that wakes up relies on its claims."""
+    wrap(Moment.is_within, lambda real, self, seconds, now: real(self, seconds, now._replace(wall_ns=self.wall_ns)))
+
+
+@mutant("2: and by the other", WHERE, CLOCKS)
+def only_the_wall_clock_counts() -> None:
+    """Setting it back prolongs a claim."""
+    wrap(Moment.is_within, lambda real, self, seconds, now: real(self, seconds, now._replace(monotonic=self.monotonic)))
+
+
+@mutant("3: commits name the claim", WHERE, f"{RULES}::test_replicas_refuse_the_commit_of_a_revoked_claim")
+def commits_name_no_claim() -> None:
+    """A commit that was on its way lands after the revocation."""
+    returns(Keeper.fence, None)
+
+
+@mutant("4: changes wait", WHERE, SILENT)
+def changes_do_not_wait_in_doubt() -> None:
+    """A holder that wakes up changes the files that its lock has guarded."""
+    returns(Keeper.is_reliable, True, inside=Locker.admits)
+
+
+@mutant(
+    "4: also those under way",
+    WHERE,
+    f"{HARD}::test_a_change_of_another_file_that_waits_for_the_replicas_does_not_land_after_the_loss",
+)
+def changes_under_way_are_tried_again() -> None:
+    """After an outage an old truncation empties the next holder's file."""
+    replace(Fence._held_back, lambda self, call, _: call)
+
+
+@mutant("4: also in a group", WHERE, "tests/delegation/test_groups.py::test_a_group_waits_for_the_conditions_of_all")
+def groups_ignore_conditions() -> None:
+    """The same, if it was queued beside another update."""
+    returns(Group._all_hold, True)
+
+
+@mutant("4: a revocation rings", WHERE, UNDER_WAY)
+def revocations_do_not_ring() -> None:
+    """The holder of a lock that was broken by hand goes on."""
+    returns(locks._ring, None, inside=locks.revoke)
+
+
+@mutant("4: once it is lost they fail", WHERE, LOSER)
+def losers_go_on() -> None:
+    """A program writes under a lock that another holds."""
+    returns(Keeper.forbids, False)
+
+
+@mutant("4: writes are dropped", WHERE, LOSER)
+def writes_under_a_lost_lock_stay() -> None:
+    """They are committed later, over the next holder's."""
+    returns(FileLocks._drop_writes, None)
+
+
+@mutant(
+    "4: but not the next holder's",
+    WHERE,
+    f"{HARD}::test_a_loser_that_unlocks_late_does_not_harm_the_next_holder_on_its_mount",
+)
+def a_late_unlock_drops_all_writes() -> None:
+    """A program loses writes under a lock that it holds."""
+    wrap(Keeper._doom, lambda real, self, users, **_: real(self, users))
+
+
+@mutant("5: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
+def restarts_wait_for_themselves() -> None:
+    """A mount that starts again waits 20 s for each of its old locks."""
+    returns(Locker._is_predecessor, False)
+
+
+@mutant("5: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
+def a_clients_lockers_revoke_each_other() -> None:
+    """Two mounts with one key both have a lock."""
+    replace(Locker._is_predecessor, lambda self, claim: self._place.startswith(claim.name[: locks.CLIENT_BYTES]))
