@@ -177,6 +177,8 @@ TIERS: Final = {
     "simulation/test_delegations.py::test_the_oracles_notice": LONG,
     "simulation/test_disks.py": FULL,
     "simulation/test_disks.py::test_lost_disks_cost_nothing": LONG,
+    "simulation/test_locks.py": LONG,
+    "simulation/test_locks.py::test_a_few_seeds": FULL,
     "simulation/test_oracles.py::test_a_few_seeds_see_a_broken_rule": FULL,
     "simulation/test_receipts.py": FULL,
     "simulation/test_siege.py": LONG,

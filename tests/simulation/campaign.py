@@ -28,8 +28,11 @@ _WORKLOADS: Final = {
     "delegations": 4,
     "snapshots": 1,
     "siege": 1,
+    "locks": 1,
 }
 """Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
+APART: Final = ("locks",)
+"""Workloads that try rules above the protocol: a campaign has them only if it is asked to."""
 JUDGED_FROM: Final = 800
 """In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""
 SHOWN_EVERY_S: Final = 5.0
@@ -37,11 +40,15 @@ SHOWN_EVERY_S: Final = 5.0
 
 def in_turn(first: int, b_max: int = B_MAX, workload: str | None = None) -> Iterator[Plan]:
     """A plan for each seed from the first on, without end: all configurations and modes of one workload or of all."""
-    chosen = {plan: share for plan, share in _kinds().items() if workload in (None, plan.workload)}
+    chosen = {plan: share for plan, share in _kinds().items() if _is_among(plan.workload, workload)}
     kinds = [plan for plan, share in chosen.items() if plan.b <= b_max for _ in range(share)]
     Random(0).shuffle(kinds)
     for seed in itertools.count(first):
         yield replace(kinds[seed % len(kinds)], seed=seed)
+
+
+def _is_among(workload: str, chosen: str | None) -> bool:
+    return workload not in APART if chosen is None else workload == chosen
 
 
 def _kinds() -> dict[Plan, int]:
@@ -143,7 +150,7 @@ class Campaign:
         by_workload = {workload: Tally() for workload in _WORKLOADS}
         for plan in _kinds():
             by_workload[plan.workload].include(self._kinds[options(plan)].total, plan.workload)
-        judged = [workload for workload in by_workload if self._workload in (None, workload)]
+        judged = [workload for workload in by_workload if _is_among(workload, self._workload)]
         return [f"{lie} ({workload})" for workload in judged for lie in by_workload[workload].vain(workload)]
 
     def is_too_kind(self) -> bool:

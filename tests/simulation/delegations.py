@@ -172,12 +172,6 @@ class DelegationsWorld(FilesWorld):
             self.clock.step()
         self.client_crashed(self.clients[place])
 
-    def _pass(self, seconds: float) -> None:
-        end = self.clock.now + seconds
-        self.clock.after(seconds, lambda: None)
-        while self.clock.now < end:
-            self.clock.step()
-
     def _await_answers(self, client: Mount) -> None:
         end = self.clock.now + 3.0
         while client.up and client.procedures() and self.clock.now < end:

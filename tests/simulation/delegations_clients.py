@@ -1,8 +1,7 @@
 """Mounts that hold delegations, each with clocks of its own, and a malevolent client that abuses leases."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
@@ -18,9 +17,9 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.memory_journal import MemoryJournal
-from tests.simulation.network import Link
 from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
+from tests.simulation.stalling import Stalling
 from tests.support.file_work import TreeWork
 
 if TYPE_CHECKING:
@@ -57,7 +56,7 @@ class Folder:
     log: list[str] = field(default_factory=list)
 
 
-class Mount(FilesClient):
+class Mount(Stalling):
     """Works in bursts, mostly in a directory of its own."""
 
     MACHINE, BUFFERS = Holder, (4, 100, 100)
@@ -69,10 +68,6 @@ class Mount(FilesClient):
     ) -> None:
         super().__init__(world, index, incarnation, 0)
         self.folder = folder = world.folder_of(index)
-        self._rate = self.chance.choice((0.955, 1.0, 1.045))
-        self._origin_s = self.chance.uniform(0, 1000)
-        self._put_off: list[Callable[[], None]] | None = None
-        """What has happened during a stall."""
         self._updates: dict[int, Asked] = {}
         self._earlier: dict[int, list[Asked]] = {}
         """By ticket, the gathered updates that the replicas must have before they answer."""
@@ -82,12 +77,6 @@ class Mount(FilesClient):
         world.meet([(object_of(new_lease(index, TAG, 0)), LEASE_TYPE)])
         self.client.wall_ns = self.wall_ns()
         self.client.delegate(folder.mode, TAG, backlog, self.chance.randbytes(16), folder.log.append)
-
-    def now(self) -> float:
-        return self._origin_s + self._rate * self.world.clock.now
-
-    def wall_ns(self) -> int:
-        return self.world.clock.wall_ns(self.skew_s + (self._rate - 1) * self.world.clock.now)
 
     def idle(self) -> bool:
         return super().idle() and not self.client.backlog.entries and self._put_off is None
@@ -101,40 +90,8 @@ class Mount(FilesClient):
         for asked in self.world.oracles.owed(self.address.index):
             asked.is_forgotten |= self.folder.journal.is_given_up
 
-    def stall(self, seconds: float, is_suspended: bool) -> None:
-        """Do nothing for a while; in a suspend the monotonic clock stands still."""
-        if self._put_off is None:
-            self.world.trace(f"{self.address} {'is suspended' if is_suspended else 'stalls'} for {seconds} s")
-            self.world.seen["suspends" if is_suspended else "stalls"] += 1
-            self._put_off = []
-            self.world.clock.after(seconds, partial(self._resume, seconds * is_suspended))
-
-    def _resume(self, missed_s: float) -> None:
-        """Users come first, before it has heard what happened meanwhile."""
-        put_off, self._put_off = self._put_off or [], None
-        self._origin_s -= missed_s * self._rate
+    def _wake_users(self) -> None:
         self.read(2)
-        for action in put_off:
-            action()
-
-    def _when_awake(self, action: Callable[..., None], *arguments: object) -> None:
-        if self._put_off is not None:
-            self._put_off.append(partial(action, *arguments))
-        elif self.up:
-            self.client.wall_ns = self.wall_ns()
-            action(*arguments)
-
-    def on_message(self, link: Link, payload: bytes) -> None:
-        self._when_awake(super().on_message, link, payload)
-
-    def on_broken(self, link: Link) -> None:
-        self._when_awake(super().on_broken, link)
-
-    def _dial(self, server: int) -> None:
-        self._when_awake(super()._dial, server)
-
-    def _tick(self) -> None:
-        self._when_awake(super()._tick)
 
     def cancel(self) -> None:
         """Give up one of the procedures that are under way."""

@@ -26,7 +26,7 @@ from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
 from tests.simulation.files_rogue import FilesRogue
 from tests.simulation.oracles import Violation
 from tests.simulation.world import World
-from tests.support.file_work import Drawn, TreeWork, make_tree
+from tests.support.file_work import Drawn, Tree, TreeWork, make_tree
 from tests.support.local_qu import LocalQu
 
 if TYPE_CHECKING:
@@ -150,11 +150,14 @@ class FilesWorld(World):
     def _make_objects(self) -> None:
         self.registry = REGISTRY
         core = LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS))
-        self.tree = trio.run(make_tree, MetadataService(core, self.quorums.n, self.chance.getrandbits), CRED, ROOT)
+        self.tree = trio.run(self._make_tree, MetadataService(core, self.quorums.n, self.chance.getrandbits))
         rows = core.state.dump()
         self.genesis = {obj: {**rows[obj], TYPE_ROWS: core.state.get(obj, TYPE_ROWS) or b""} for obj in sorted(rows)}
         self.ledgers, self.counters = [], []
         self._work = TreeWork(self.chance, CRED, self.tree)
+
+    async def _make_tree(self, service: MetadataService) -> Tree:
+        return await make_tree(service, CRED, ROOT)
 
     def _make_oracles(self) -> None:
         self.oracles = self.ORACLES(self.quorums, (), self._choose_liars())

@@ -18,6 +18,7 @@ from tests.simulation.burials import with_burials
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
+from tests.simulation.locks import LocksWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.receipts import ReceiptsWorld
 from tests.simulation.siege import SiegeWorld
@@ -38,6 +39,7 @@ WORKLOADS: Final[dict[str, Callable[..., World]]] = {
     "disks": DisksWorld,
     "burials": with_burials,
     "delegations": DelegationsWorld,
+    "locks": LocksWorld,
 }
 
 

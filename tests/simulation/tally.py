@@ -49,6 +49,23 @@ _OF_DELEGATIONS: Final = (
     "stalls",
     "suspends",
 )
+_OF_LOCKS: Final = (
+    "locks granted",
+    "locks refused",
+    "locks lost",
+    "locks reclaimed",
+    "reads compared",
+    "writes landed",
+    "writes dropped",
+    "commits fenced",
+    "silent claims revoked",
+    "claims of earlier runs revoked",
+    "answers lost",
+    "full disks",
+    "outages",
+    "stalls",
+    "suspends",
+)
 _OF_RECEIPTS: Final = (
     "repeats of answered calls",
     "repeats of unanswered calls",
@@ -81,6 +98,7 @@ PATHS: Final = {
     "disks": _OF_DISKS,
     "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
+    "locks": _OF_LOCKS,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -132,6 +150,7 @@ LIES: Final = {
     "disks": (*_COMMON, *OF_THE_PAST),
     "burials": OF_THE_DEAD,
     "delegations": ("forge", "answer", "claim", "hoarding", "another's lease", "forged passes"),
+    "locks": ("forge", "answer", "claim", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing"),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 

@@ -256,6 +256,12 @@ class World:
         self.journal.finish()
         self._sum_up()
 
+    def _pass(self, seconds: float) -> None:
+        end = self.clock.now + seconds
+        self.clock.after(seconds, lambda: None)
+        while self.clock.now < end:
+            self.clock.step()
+
     def _sum_up(self) -> None:
         for server in self.servers:
             if isinstance(server, BenignServer):

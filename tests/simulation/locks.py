@@ -1,0 +1,223 @@
+"""A run in which programs on three front ends lock two files, while holders get into trouble (testing.md)."""
+
+import itertools
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.replica.admission import Rights, Squash
+from tests.simulation.files import CRED, FilesWorld
+from tests.simulation.locks_clients import ALICE, BOB, Site
+from tests.simulation.locks_oracles import CELLS, LockOracles, LocksJournal
+from tests.simulation.locks_rogue import DEEDS, MALLORY, Intruder
+from tests.simulation.oracles import Violation
+from tests.simulation.servers import READ_WRITE
+from tests.simulation.world import ROGUES
+from tests.support.file_work import Tree
+
+STEPS: Final = 8
+TROUBLES: Final = (*("stall", "suspend", "cut") * 2, "deaf", "kill", "restart", "grace", "outage", "none")
+LONG_S: Final = 29.0
+"""Enough for a waiter to ask, wait and revoke."""
+DRAIN_S: Final = 200.0
+"""For all programs to end when faults stop.  Each dead holder or waiter may cost its 25 s."""
+HOWS: Final = ("wait", "wait", "wait", "try", "try", "test", "offer", "give up")
+
+
+class LocksWorld(FilesWorld):
+    """Steps of work with troubles in between; then faults stop, all programs must end, and no claim may stay."""
+
+    ORACLES = LockOracles
+    oracles: LockOracles
+    journal: LocksJournal
+
+    # ---- making it
+
+    async def _make_tree(self, service: MetadataService) -> Tree:
+        async def create(name: bytes, mode: int) -> int:
+            new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)
+            return (await service.create(CRED, ROOT, name, createmode3.GUARDED, new)).obj
+
+        self.files = [await create(b"public", 0o664), await create(b"private", 0o660)]
+        self.beside = {obj: await create(b"%x" % obj, 0o660) for obj in self.files}
+        return Tree(ROOT, ROOT, ROOT)
+
+    def _make_oracles(self) -> None:
+        super()._make_oracles()
+        self.journal = LocksJournal(self)
+        self.oracles.listener = self.journal.established
+
+    def _make_weather(self) -> None:
+        """Milder than usual, since these runs last for minutes."""
+        super()._make_weather()
+        weather, choice = self.network.weather, self.chance.choice
+        self.network.weather = replace(
+            weather, delay_s=min(weather.delay_s, 0.005), loss=weather.loss / 10, straggling=weather.straggling / 10
+        )
+        self._fault_every_s = 0.5
+        self.rates["crash of client"] = 0
+        self.rates["crash in batch"] /= 10
+        self.rates["crash after commit"] /= 10
+        self.rates["lost answer"] = choice((0, 0, 0.05))
+        self.rates["full disk"] = choice((0, 0, 0.2))
+        self.rates["slow commit"] = choice((0, 0, 0.05))
+        self.committing = choice((0.2, 0.8))
+
+    def _grant_rights(self, _correct: int) -> None:
+        only = (MALLORY.uid, MALLORY.uid)
+        self.rights = {**dict.fromkeys((1, 2, 3), READ_WRITE), ROGUES: Rights(True, Squash.NONE, only, only)}
+
+    def _make_clients(self) -> None:
+        """In some runs two front ends are of one client, and so have one bell."""
+        self._faults_on, self.rogues = True, []
+        self._numbers = itertools.count(1)
+        self.sites = [self._site(index) for index in (1, 2, self.chance.choice((1, 3, 3)))]
+        self._intruder = Intruder(self, ROGUES) if self.chance.random() < 0.5 else None
+        self.clients = [*self.sites, *([self._intruder] if self._intruder else [])]
+
+    def _site(self, index: int, place: bytes = b"") -> Site:
+        return Site(self, index, next(self._numbers), place or self.chance.randbytes(8))
+
+    # ---- what its parts ask
+
+    @property
+    def objects(self) -> list[int]:
+        return sorted(
+            obj for obj in self.oracles.objects if obj in self.files or len(self.oracles.established[obj]) > 1
+        )
+
+    def more_work(self) -> bool:
+        return self._faults_on
+
+    # ---- running it
+
+    def run(self) -> None:
+        for client in self.clients:
+            client.start()
+        self.clock.after(self._fault_every_s, self._fault)
+        troubled = self.chance.sample(range(STEPS), self.chance.choice((1, 1, 2)))
+        for step in range(STEPS):
+            if step in troubled:
+                self._trouble(self.chance.choice(TROUBLES))
+            else:
+                self._step()
+        self._drain()
+        self._sum_up()
+
+    def _lock(self, like: Lock | None = None) -> Lock:
+        """Of a new process."""
+        chance, pid = self.chance, next(self._numbers)
+        uid = chance.choice((ALICE, ALICE, BOB)).uid
+        if like is not None:
+            return like._replace(owner=pid, pid=pid, uid=uid)
+        kind, start = chance.choice((Kind.RECORD,) * 4 + (Kind.FLOCK, Kind.FLOCK, Kind.BOTH)), chance.randrange(CELLS)
+        start, end = (start, chance.choice((start + 1, start + 2, END))) if kind is Kind.RECORD else (0, END)
+        return Lock(self.files[chance.random() < 0.25], pid, start, end, chance.random() < 0.75, kind, pid, uid=uid)
+
+    def _step(self) -> None:
+        chance, site = self.chance, self.chance.choice(self.sites)
+        if chance.random() < 0.1:
+            self._crowd(site)
+        for _ in range(chance.choice((1, 2, 3))):
+            site.run(self._lock(), chance.choice(HOWS), chance.choice((0, 0, 0.001, 0.05)), chance.choice((1, 1, 2)))
+            site = chance.choice((site, *self.sites))
+        if self._intruder and chance.random() < 0.5:
+            self.clock.after(chance.choice((0.01, 0.1)), lambda: self._intruder.abuse(chance.choice(DEEDS)))
+        self._pass(chance.choice((0.0, 0.02, 0.3, 1.0, 3.0)))
+
+    def _crowd(self, site: Site) -> None:
+        """Two programs hand a lock to each other while a third waits elsewhere."""
+        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+        other, first = self.chance.choice(self.sites), self._lock(lock)
+        other.run(self._lock(lock), "wait")
+        self._pass(0.05)
+        for each in (first, self._lock(lock)):
+            site.run(each, "flick", rounds=8)
+        self._await_grant(first)
+        other.run(self._lock(lock), "wait")
+
+    def _await_grant(self, lock: Lock) -> None:
+        self._until(lambda: any(attempt.lock is lock for attempt in self.journal.held()), 3.0)
+
+    def _trouble(self, trouble: str) -> None:
+        """It strikes a holder, and others want its lock meanwhile."""
+        chance, site, lock = self.chance, self.chance.choice(self.sites), self._lock()._replace(exclusive=True)
+        seconds = chance.choice((3.0, 14.0, 21.0, LONG_S, LONG_S, LONG_S))
+        site.run(lock, "wait", chance.choice((0.2, 10.0, 16.0, seconds + 1)))
+        self._await_grant(lock)
+        self._pass(chance.choice((0.0, 0.002, 0.5)))
+        others = [other for other in self.sites if other is not site]
+        if is_early := chance.random() < 0.4:
+            chance.choice(others).run(self._lock(lock), "wait", 0.01)
+            self._pass(chance.choice((0.01, 0.5, 5.5)))
+        self.trace(f"trouble of {site.address} for {seconds} s: {trouble}")
+        site = self._strike(site, trouble, seconds)
+        for _ in range(chance.choice((1, 2)) - is_early):
+            chance.choice(others).run(self._lock(lock), chance.choice(HOWS[:5]), chance.choice((0.01, 0.01, 8.0)))
+        self._pass(seconds - 0.5)
+        if chance.random() < 0.5:
+            site.run(self._lock(lock), chance.choice(HOWS), chance.choice((0.01, 3.0)))
+        self._pass(1.0)
+
+    def _strike(self, site: Site, trouble: str, seconds: float) -> Site:
+        """The site, or its successor."""
+        if trouble in ("stall", "suspend"):
+            site.stall(seconds, is_suspended=trouble == "suspend")
+            site.troubled_until = self.clock.now + seconds
+        elif trouble in ("cut", "deaf"):
+            self._cut(site, seconds, is_deaf=trouble == "deaf")
+            for other in self.sites:
+                if other.address == site.address:
+                    other.troubled_until = self.clock.now + seconds
+        elif trouble == "outage":
+            self.seen["outages"] += 1
+            for other in self.sites:
+                self._cut(other, seconds + 3 * (other is site), is_deaf=False)
+        elif trouble != "none":
+            return self._kill(site, trouble)
+        return site
+
+    def _cut(self, site: Site, seconds: float, is_deaf: bool) -> None:
+        for server in self.servers:
+            ends = (server.address, site.address) if is_deaf else (site.address, server.address)
+            self.network.block(*ends, seconds)
+
+    def _kill(self, site: Site, trouble: str) -> Site:
+        site.crash()
+        heritage = [attempt for attempt in self.journal.held() if attempt.site is site and not attempt.is_broken]
+        for attempt in self.journal.operations:
+            if attempt.site is site and attempt.ended is None and attempt not in heritage:
+                self.journal.end(attempt)
+        successor = self._site(site.address.index, b"" if trouble == "kill" else site.place)
+        self.sites[self.sites.index(site)] = self.clients[self.clients.index(site)] = successor
+        successor.start()
+        if trouble == "grace":
+            successor.reclaim(list({attempt.lock.pid: attempt for attempt in heritage}.values()))
+        return successor
+
+    def _until(self, is_done: Callable[[], bool], seconds: float) -> bool:
+        end = self.clock.now + seconds
+        while not is_done() and self.clock.now < end and self.clock.step():
+            pass
+        return is_done()
+
+    def _drain(self) -> None:
+        self.trace("faults stop")
+        self._calm()
+        if self.plan.mode == "liveness":
+            self._stop_servers()
+        if not self._until(lambda: not any(site.programs for site in self.sites), DRAIN_S):
+            waiting = [str(one) for one in self.journal.operations if one.ended is None and one.site.up]
+            raise Violation(f"liveness: these are not over: {waiting}")
+        for site in self.sites:
+            site.begin(site.locker.close)
+        if not self._until(lambda: all(site.idle() for site in self.sites), DRAIN_S):
+            raise Violation("liveness: a locker that is closed has tasks left")
+        journal = self.journal
+        for name in itertools.chain(*journal.claims.values()):
+            if journal.owners.get(name) in self.sites and name not in journal.orphans:
+                raise Violation(f"bounds: {journal.owners[name].address} is closed and has left a claim")
