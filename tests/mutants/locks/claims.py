@@ -130,7 +130,7 @@ def _knows_of_a_removal(locker: Locker) -> bool:
     return any(keeper._is_removed for keeper in locker.keepers.values())
 
 
-@mutant("6: which may be the remover", WHERE, f"{RULES}::test_a_removed_file_without_claims_is_the_removers")
-def everybody_is_the_remover() -> None:
-    """Two mounts lock a removed file that had no claims."""
-    returns(FileLocks.has_removed, True)
+@mutant("6: a mount has its own copy", WHERE, f"{RULES}::test_each_copy_of_a_removed_file_has_its_own_locks")
+def mounts_keep_no_removed_file() -> None:
+    """Who waits for a lock file that is removed gets ESTALE."""
+    returns(Locker.keep_removed, None)
