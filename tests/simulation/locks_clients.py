@@ -120,9 +120,6 @@ class Cache:
                         self._world.journal.replaced(stamp)
                     self._dirty[file] = {}
 
-    def has_removed(self, _obj: int) -> bool:
-        return False
-
 
 class Site(Process):
     """One run of a mount or an NFS server."""

@@ -134,3 +134,9 @@ def _knows_of_a_removal(locker: Locker) -> bool:
 def mounts_keep_no_removed_file() -> None:
     """Who waits for a lock file that is removed gets ESTALE."""
     returns(Locker.keep_removed, None)
+
+
+@mutant("6: a burial hides no revocation", WHERE, f"{RULES}::test_a_claim_that_is_buried_with_its_file_is_not_lost")
+def burials_hide_revocations() -> None:
+    """A holder goes on whose lock another has had."""
+    returns(Keeper._is_rung, False, inside=Keeper._see)
