@@ -100,6 +100,7 @@ class NameLookup:
                 self._paths.missed(thread)
                 raise
             self._paths.arrived(thread, parent, name, entry.st_ino)
+            entry.entry_timeout = 0
         else:
             entry = self.from_cache(parent, name, credentials, thread) or await self.from_service(
                 parent, name, credentials, thread

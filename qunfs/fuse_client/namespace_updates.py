@@ -112,7 +112,7 @@ class NamespaceUpdates:
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        await self._require_path(ctx, new_parent_inode)
+        await self._paths.require(self._credentials.of(ctx), ctx.pid, new_parent_inode, source=inode)
         asked = self._cache.now()
         with self._caches.changing((new_parent_inode, new_name), objects=(inode,)):
             result = await self._service.link(self._credentials.of(ctx), inode, new_parent_inode, new_name)

@@ -94,10 +94,16 @@ class Paths:
         return self._retry(thread) is not None
 
     def arrived(self, thread: int, directory: int, name: bytes, obj: int) -> None:
-        """A LOOKUP of a second attempt has found an object."""
+        """A LOOKUP of a second attempt has found an object.
+
+        The kernel is not to cache the name.  Whoever comes by it has then looked it up himself, so it needs no question
+        that could fail the last attempt.
+        """
+        if place := self._places.find(directory, name, obj):
+            place.is_cached = False
         if retry := self._retry(thread):
             retry.reached.add(obj)
-            retry.by[obj] = self._places.find(directory, name, obj)
+            retry.by[obj] = place
             if retry.opens is not None:
                 retry.opens = obj
 
@@ -132,8 +138,7 @@ class Paths:
         return [
             place
             for place in places
-            if place.is_wrong
-            or not ((lease and place.lease == lease) or (is_directory(place.object) and place.asked > believed))
+            if place.is_wrong or not (_is_sure(place, lease) or (is_directory(place.object) and place.asked > believed))
         ]
 
     def _own_doubts(self, obj: int) -> list[Place]:
@@ -141,7 +146,7 @@ class Paths:
         lease, places = self._gathering.lease(), self._places.of(obj)
         if is_directory(obj):  # the working directory may be opened at any time
             places = tuple(place for place in places if place.until > self._now())
-        return [place for place in places if not (place.is_wrong or (lease and place.lease == lease))]
+        return [place for place in places if not (place.is_wrong or _is_sure(place, lease))]
 
     def doubts_to_follow(self, thread: int, obj: int) -> list[Place]:
         """The same for an object that is about to be used by its name."""
@@ -151,9 +156,11 @@ class Paths:
         own = [place for place in self._own_doubts(obj) if place not in doubts]
         return doubts + [place for place in own if retry is None or retry.may_have_used(place)]
 
-    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None) -> list[Place]:
+    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None, *, writes: bool = False) -> list[Place]:
         """The same for an open; ``looked_up``: when it has asked for the object's last name itself, if it has."""
         retry, places = self._retry(thread), self._places.of(obj)
+        if retry is not None and writes and not thread and obj not in retry.by:
+            retry.reached.discard(obj)  # this may be the first attempt of another thread 0, by the wrong name
         if retry is not None and retry.opens == obj:
             doubts = []
         elif looked_up is not None and places:
@@ -165,17 +172,20 @@ class Paths:
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
-    async def require(self, who: Credentials, thread: int, *directories: int) -> None:
-        """Before names change in directories."""
-        doubts = self.doubts(thread, *directories)
+    async def require(self, who: Credentials, thread: int, *directories: int, source: int = 0) -> None:
+        """Before names change in directories; ``source``: an object that gets one more."""
+        doubts, objects = self.doubts(thread, *directories), directories
+        if source:
+            doubts += [place for place in self.doubts_to_follow(thread, source) if place not in doubts]
+            objects += (source,)
         self._retries.pop(thread, None)
         if doubts and not await self.hold(doubts, who):
-            self.refused(thread, *directories)
+            self.refused(thread, *objects)
             raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def require_own(self, who: Credentials, thread: int, obj: int) -> None:
         """Before an object is changed by its name."""
-        if not await self.hold(self.doubts_to_open(thread, obj, None), who):
+        if not await self.hold(self.doubts_to_open(thread, obj, None, writes=True), who):
             self.refused(thread, obj, opens=True)
             raise pyfuse3.FUSEError(errno.ESTALE)
 
@@ -195,10 +205,10 @@ class Paths:
 
     async def hold(self, doubts: Sequence[Place], who: Credentials, *meanwhile: Job, bring: int = 0) -> bool:
         """Whether all names hold.  ``bring``: an object among theirs whose attributes are to come with the answer."""
-        if any(place.is_wrong for place in doubts):
-            return False
-        await together(*meanwhile, *[partial(self._confirm, place, who, place.object == bring) for place in doubts])
-        return not any(place.is_wrong for place in doubts)
+        unsure = [place for place in doubts if not place.is_wrong]  # all: one that is left would fail the next attempt
+        jobs = meanwhile if len(unsure) == len(doubts) else ()
+        await together(*jobs, *[partial(self._confirm, place, who, place.object == bring) for place in unsure])
+        return len(unsure) == len(doubts) and not any(place.is_wrong for place in doubts)
 
     async def _confirm(self, place: Place, who: Credentials, brings: bool) -> None:
         files, obj = self._files, place.object
@@ -226,6 +236,10 @@ class Paths:
         self._files.learn(result.dir_attributes, asked)
         if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
             self._files.names.found(result.dir_attributes, [(name, result.object)], asked)
+
+
+def _is_sure(place: Place, lease: bytes) -> bool:
+    return not place.is_cached or (bool(lease) and place.lease == lease)
 
 
 def _unknown(obj: int) -> Place:

@@ -36,6 +36,8 @@ class Place:
     lease: bytes = b""
     """The one under which the object was delegated when the name was confirmed: no other client can have renamed it."""
     is_wrong: bool = False
+    is_cached: bool = True
+    """Whether the kernel may use it without a LOOKUP."""
     is_leaving: bool = False
     """Whether this mount is taking the name away, or has."""
     is_dropped: bool = False
@@ -78,7 +80,7 @@ class Places:
             if old.name == new.name and old.directory == new.directory:
                 old.until = max(old.until, new.until)
                 old.asked, old.lease = new.asked, new.lease or (b"" if old.is_wrong else old.lease)
-                old.is_wrong = old.is_dropped = False
+                old.is_wrong, old.is_dropped, old.is_cached = False, False, True
                 new = old
             elif old.until > now or (is_directory(old.object) and not old.is_dropped):  # it has one name in the kernel
                 kept.append(old)

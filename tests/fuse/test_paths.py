@@ -1,6 +1,7 @@
 """The check of cached names, without a kernel and by a clock of the test's."""
 
 import errno
+import math
 import random
 from contextlib import closing
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.places import SLACK_S, Places
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.attribute_cache import AttributeCache
@@ -74,3 +76,27 @@ async def test_a_name_for_which_there_was_no_room_counts_as_wrong(autojump_clock
     assert [place.is_wrong for obj in (2001, 2002) for place in paths.doubts(THREAD, obj)] == [True, False]
     await trio.sleep(2.0 + SLACK_S)
     assert not paths.doubts(THREAD, 2001)
+
+
+async def test_no_thread_that_cannot_be_told_from_others_writes_by_a_wrong_name(autojump_clock, service, store):
+    places, paths = checking(service, store)
+    file = (await service.create(WHO, ROOT, b"f~", createmode3.GUARDED, sattr3())).obj
+    places.told(ROOT, b"f", file, trio.current_time())
+    for _ in range(2):  # two threads, or two attempts of one
+        with pytest.raises(pyfuse3.FUSEError):
+            await paths.require_own(WHO, THREAD, file)
+    places.told(ROOT, b"f~", file, trio.current_time())
+    paths.arrived(THREAD, ROOT, b"f~", file)
+    await paths.require_own(WHO, THREAD, file)
+
+
+async def test_a_second_attempt_goes_by_what_it_has_looked_up(autojump_clock, service, store):
+    operations = QunfsOperations(service, store)
+    directories = [(await service.mkdir(WHO, ROOT, name)).obj for name in (b"cur", b"new")]
+    await operations.lookup(ROOT, b"cur", CONTEXT)
+    operations.paths.refused(THREAD, directories[0])
+    assert (await operations.lookup(ROOT, b"new", CONTEXT)).entry_timeout == 0
+    assert not operations.paths.doubts(THREAD, directories[1], since=math.inf)
+    await operations.paths.require(WHO, THREAD, directories[1])
+    assert (await operations.lookup(ROOT, b"new", CONTEXT)).entry_timeout > 0
+    assert operations.paths.doubts(THREAD, directories[1], since=math.inf)

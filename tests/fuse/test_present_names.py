@@ -118,6 +118,16 @@ def test_truncating_by_name_spares_the_backup(two):
     assert (here / "f~").read_text() == "one"
 
 
+def test_a_link_is_made_to_the_file_that_an_editor_has_saved(two):
+    here, there = two
+    (here / "f").touch()
+    with held(here / "f") as fd, held(here) as directory:
+        new = save_as_editors_do(there)
+        os.link(f"/proc/self/fd/{fd}", "by descriptor", dst_dir_fd=directory)
+        os.link(here / "f", here / "by name")
+        assert [(there / name).stat().st_ino for name in ("by descriptor", "by name")] == [os.fstat(fd).st_ino, new]
+
+
 def test_all_threads_find_it(two):
     here, there = two
     (here / "f").touch()
@@ -247,6 +257,17 @@ def test_who_is_in_a_directory_that_moves_stays_there(two):
                 os.mkdir("sub", dir_fd=inside)
         assert sorted(os.listdir(inside)) == ["0", "1", "2", "sub"]
         assert os.listdir(here / "cur") == []
+
+
+def test_the_directories_above_move_one_after_the_other(two):
+    here, there = two
+    (here / "a/b/c").mkdir(parents=True)
+    with held(here / "a/b/c") as inside:
+        for path in ("a/b/c", "a/b", "a"):
+            (there / path).rename(there / f"{path}~")
+            os.mkdir(path[-1], dir_fd=inside)
+            opened(f"{path[-1]}.txt", os.O_CREAT | os.O_WRONLY, dir_fd=inside)
+        assert len(os.listdir(inside)) == 6
 
 
 def test_a_descriptor_is_opened_again_whatever_became_of_its_name(two):
