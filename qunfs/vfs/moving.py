@@ -7,8 +7,11 @@ import trio
 from qunfs.nfs.types import RENAME3res
 from qunfs.objects.ids import is_directory
 
-BELIEF_S: Final = 0.01
-"""For how long after it has asked a mount believes the name of a directory on the way to a file."""
+BELIEF_S: Final = 0.05
+"""For how long after it has asked a mount believes the name of a directory on the way to a file.
+
+It spans several creations, or a busy mount would ask about as often as it works.
+"""
 
 _CLOCK_RATES: Final = 1.1
 """They agree within a tenth, as for leases."""
