@@ -1,0 +1,50 @@
+"""Appends, locked counters, truncations and renames on three mounts, under faults, against a model."""
+
+import argparse
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Sequence
+from pathlib import Path
+
+from qunfs.bench.system import Interrupted, interruptible
+from tests.checker.running import FAULTS, Plan, run
+from tests.simulation.oracles import Violation
+
+
+def _plan(argv: Sequence[str]) -> Plan:
+    parser = argparse.ArgumentParser(prog="python -m tests.checker", description=__doc__)
+    parser.add_argument("--seed", type=int, required=True, help="of faults and calls; if odd, one mount writes back")
+    parser.add_argument("--rounds", type=int, default=len(FAULTS), help="each has one fault (default %(default)s)")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=tuple(FAULTS), help="only these")
+    parser.add_argument("-o", dest="options", default="", help="for all mounts; with locallocks the run must fail")
+    return Plan(**vars(parser.parse_args(argv)))
+
+
+def main(argv: Sequence[str]) -> int:
+    """Exit code 0 if the model agrees, else 1; then histories and logs are kept."""
+    plan, began = _plan(argv), time.monotonic()
+    directory = Path(tempfile.mkdtemp(prefix="qunfs-checker-"))
+    try:
+        seen = run(plan, directory, lambda text: print(f"{time.monotonic() - began:7.1f}  {text}", flush=True))
+    except Exception as error:  # whatever escapes is a failure
+        print(error if isinstance(error, Violation) else "".join(traceback.format_exception(error)))
+        print(f"VIOLATION. Histories and logs: {directory}\nThe same calls and faults again: {plan}")
+        return 1
+    except BaseException:
+        shutil.rmtree(directory)
+        raise
+    shutil.rmtree(directory)
+    for name in sorted(seen):
+        print(f"{seen[name]:>7}  {name}")
+    return 0
+
+
+if __name__ == "__main__":
+    try:
+        with interruptible():
+            sys.exit(main(sys.argv[1:]))
+    except Interrupted:
+        sys.exit(130)

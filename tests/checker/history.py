@@ -1,0 +1,44 @@
+"""What programs have tried and were told.  Each writes lines of JSON to a file of its own, which outlasts a kill."""
+
+import json
+import math
+from dataclasses import dataclass, field
+from pathlib import Path
+
+
+@dataclass
+class Call:
+    """Several system calls that belong together, such as open, write and close."""
+
+    name: str
+    mount: int
+    kind: str
+    target: str
+    began: float
+    ended: float = math.inf
+    error: str | None = "killed"
+    """None if it was acknowledged.  Otherwise it is in doubt, unless it was ``refused``."""
+    refused: bool = False
+    """A write has failed for lack of space, and so must have had no effect."""
+    records: list[str] = field(default_factory=list)
+    rest: str = ""
+    """What it has read, as records.parse gives it."""
+    found: str | None = None
+    leaves: list[str] = field(default_factory=list)
+    """The state of a counter when it was locked, and after each step of the change."""
+
+    @property
+    def done(self) -> float:
+        """By when it has surely taken effect."""
+        return self.ended if self.error is None else math.inf
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name} on mount {self.mount} ({self.error or 'acknowledged'})"
+
+
+def calls_in(file: Path) -> list[Call]:
+    told: dict[str, dict] = {}
+    for line in file.read_text().split("\n")[:-1]:
+        more = json.loads(line)
+        told.setdefault(more["name"], {}).update(more)
+    return [Call(**fields) for fields in told.values()]

@@ -1,0 +1,21 @@
+"""``python -m tests.checker --help`` runs it longer, and with other seeds."""
+
+import pytest
+
+from tests.checker.running import Plan, run
+from tests.checker.worker import CHOICES
+from tests.simulation.oracles import Violation
+from tests.support.programs import needs_fuse
+
+pytestmark = needs_fuse
+
+
+def test_programs_get_the_right_result_or_an_error(tmp_path):
+    print(plan := Plan(seed=1), f"\nhistories and logs: {tmp_path}")
+    seen = run(plan, tmp_path, print)
+    assert all(seen[f"{kind} OK"] >= 50 for kind, _ in CHOICES), seen
+
+
+def test_locks_that_hold_only_within_a_mount_are_found_out(tmp_path):
+    with pytest.raises(Violation, match=r"^(ledger|guarded|slots)"):
+        run(Plan(seed=2, rounds=3, faults=["program"], options="locallocks"), tmp_path, print)
