@@ -44,10 +44,10 @@ class Running:
 class Machine:
     """Without the process that holds its namespaces, it is this machine itself."""
 
-    def __init__(self, folder: Path, holder: int | None = None) -> None:
+    def __init__(self, folder: Path, holder: int | None = None, **options) -> None:
         self._holder = holder
         self.prefix = ["nsenter", f"--target={holder}", "--net", "--mount", "--wd"] if holder else []
-        self.cluster = cluster.create(folder / "c", b=0, t=0, clients=2)
+        self.cluster = cluster.create(folder / "c", **{"b": 0, "t": 0, "clients": 2, **options})
 
     def run(self, *command: str | Path) -> subprocess.CompletedProcess:
         return subprocess.run([*self.prefix, *command], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
@@ -77,8 +77,8 @@ class Machine:
                 print(running.log())  # shown if the test fails
             assert "Traceback" not in running.log()
 
-    def replica(self) -> contextlib.AbstractContextManager[Running]:
-        return self.running(*QUNFS, "serve", self.cluster.directory, "--server", "0")
+    def replica(self, server: int = 0) -> contextlib.AbstractContextManager[Running]:
+        return self.running(*QUNFS, "serve", self.cluster.directory, "--server", str(server))
 
     def nfs(self, *options: str | Path) -> contextlib.AbstractContextManager[Running]:
         """Without delegations, for which the successor of a killed server would wait."""
@@ -98,11 +98,14 @@ class Machine:
 
 
 @contextlib.contextmanager
-def machine_apart(folder: Path) -> Iterator[Machine]:
+def machine_apart(folder: Path, **options) -> Iterator[Machine]:
+    """``options`` are those of cluster.create."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(with_own_mounts(_FURNISH, "--net"), text=True, **pipes) as holder:
         if (said := holder.stdout.readline().strip()) != "ready":
             pytest.skip(f"port 111 is used only in namespaces of the test's own, which need root and busybox: {said}")
-        machine = Machine(folder, holder.pid)
-        with machine.replica():
+        machine = Machine(folder, holder.pid, **options)
+        with contextlib.ExitStack() as stack:
+            for server in range(machine.cluster.n):
+                stack.enter_context(machine.replica(server))
             yield machine

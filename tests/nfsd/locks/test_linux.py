@@ -37,12 +37,16 @@ DAEMONS = f"""
 SERVER = ("--portmapper", "serve", "--grace", "3600", "--export", "/ localhost(rw,no_root_squash,insecure)")
 
 
+def let_the_guest_be_seen(machine):
+    for words in (f"address add {SEEN_AS} dev lo", f"route replace local 127.0.0.1 dev lo src {SEEN_AS} table 255"):
+        machine.run("busybox", "ip", *words.split()).check_returncode()
+
+
 @pytest.fixture
 def machine(tmp_path):
     require(*PROGRAMS)
     with machine_apart(tmp_path) as made:
-        for words in (f"address add {SEEN_AS} dev lo", f"route replace local 127.0.0.1 dev lo src {SEEN_AS} table 255"):
-            made.run("busybox", "ip", *words.split()).check_returncode()
+        let_the_guest_be_seen(made)
         yield made
 
 
