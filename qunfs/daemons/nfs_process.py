@@ -216,4 +216,6 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
         name = f"[{host}]" if is_ipv6 else host
     options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
     source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
-    return f"mount -t nfs -o {options}{'' if has_portmapper and remote else ',nolock'} {source} /mnt"
+    # A lock refreshes no names in Linux's client, which would overlook the journal that a dead holder has left.
+    locks = "lookupcache=positive" if has_portmapper and remote else "nolock"
+    return f"mount -t nfs -o {options},{locks} {source} /mnt"

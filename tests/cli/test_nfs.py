@@ -59,10 +59,10 @@ def test_wrong_usage_is_explained(tmp_path, option, value, advice):
         (MIXED, "127.0.0.1", True, "tcp,PORTS,nolock 127.0.0.1:/"),
         (MIXED, "::1", False, "proto=tcp6,PORTS,nolock '[::1]:/'"),
         (MIXED, "192.0.2.1", False, "tcp,PORTS,nolock 192.0.2.1:/home"),
-        (MIXED, "192.0.2.1", True, "tcp,PORTS 192.0.2.1:/home"),
-        (MIXED, "::", True, "tcp,PORTS HOST:/home"),
+        (MIXED, "192.0.2.1", True, "tcp,PORTS,lookupcache=positive 192.0.2.1:/home"),
+        (MIXED, "::", True, "tcp,PORTS,lookupcache=positive HOST:/home"),
         ([DEFAULT], EVERYWHERE, True, "tcp,PORTS,nolock 127.0.0.1:/"),
-        (['"/my files" *'], EVERYWHERE, True, "tcp,PORTS 'HOST:/my files'"),
+        (['"/my files" *'], EVERYWHERE, True, "tcp,PORTS,lookupcache=positive 'HOST:/my files'"),
         (["/far 192.0.2.7", "/near *"], "127.0.0.1", False, "tcp,PORTS,nolock 127.0.0.1:/near"),
     ],
 )
