@@ -11,7 +11,8 @@ pytestmark = needs_fuse
 
 
 def test_programs_get_the_right_result_or_an_error(tmp_path):
-    print(plan := Plan(seed=1), f"\nhistories and logs: {tmp_path}")
+    plan = Plan(seed=13)  # which stalls and kills the mount that writes back
+    print(plan, f"\nhistories and logs: {tmp_path}")
     seen = run(plan, tmp_path, print)
     assert all(seen[f"{kind} OK"] >= 50 for kind, _ in CHOICES), seen
 
