@@ -87,3 +87,8 @@ def require_installed() -> None:
     """Raise LocalError unless the session that pyfuse3 has just made is hooked."""
     if current.armed:
         raise LocalError(f"{pyfuse3.__file__} does not call libfuse in a way that qunfs knows; {_REMEDY}")
+
+
+def forget() -> None:
+    """A session has ended.  Handlers that are called without a kernel must not take its last request for theirs."""
+    current.thread = current.flags = current.mapped = current.owner = 0

@@ -210,6 +210,7 @@ class _Session:
                 nursery.cancel_scope.cancel()
         finally:
             pyfuse3.close(unmount=not self._detached)
+            hooks.forget()
             with trio.move_on_after(FINAL_REPORT_S, shield=True):
                 await self._operations.close()
 
