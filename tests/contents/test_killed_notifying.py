@@ -69,6 +69,7 @@ def notifying(machines, client):
         yield top, pid, *children(pid)
     finally:
         ctypes.CDLL(None).umount2(bytes(top), MNT_FORCE)  # frees what hangs if the test has failed
+        processes.send_signal(pid, signal.SIGCONT)
         mounts.detach(top, lazy=True)
         processes.wait_gone([pid], PATIENCE_S)
 
@@ -81,6 +82,7 @@ def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
     with ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
         top, pid, notifier = stack.enter_context(notifying(machines, 1))
         fd = os.open(top / name, os.O_RDONLY)
+        lock_new_file(top / f"{name}.lock")  # which expires all names, so the next lock begins with the pages
         stack.enter_context(machines.without_block_servers())
         with stopped(notifier):
             until(lambda: states(notifier) == {"T"})
