@@ -29,7 +29,11 @@ ARGUMENTS = {
     "fsinfo": "fsroot",
     "pathconf": "object",
 }
-OURS = {"remove": ["hint"], "rmdir": ["hint"], "rename": ["flags", "hint", "to_hint", "before_replacing", "before_naming"]}
+OURS = {
+    "remove": ["hint"],
+    "rmdir": ["hint"],
+    "rename": ["flags", "hint", "to_hint", "before_replacing", "before_naming"],
+}
 
 RESULTS = {
     "GETATTR3res": "obj_attributes",
