@@ -60,10 +60,12 @@ def locks(
 def _tell(rows: list[dict[str, Any]], are_broken: bool) -> None:
     if not rows:
         tell("nothing is locked")
-    for path in dict.fromkeys(row["path"] for row in rows):
+    files: dict[str, dict[str, list[tuple[object, ...]]]] = {}
+    for row in rows:
+        files.setdefault(row["path"], {}).setdefault(_holder(row), []).append(_cells(row, are_broken))
+    for path, holders in files.items():
         tell(path)
-        for holder in dict.fromkeys(_holder(row) for row in rows if row["path"] == path):
-            cells = [_cells(row, are_broken) for row in rows if (row["path"], _holder(row)) == (path, holder)]
+        for holder, cells in holders.items():
             print(*wrapped(holder, "  "), sep="\n")
             print(*("    " + line for line in columns(_HEADS, cells, texts=len(_HEADS), needed=len(_HEADS))), sep="\n")
     if not are_broken and not all(row["answers"] for row in rows):
