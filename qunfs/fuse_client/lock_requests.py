@@ -10,9 +10,7 @@ import trio
 
 from qunfs.fuse_client import interrupts
 from qunfs.fuse_client.hooks import Kind, current
-
-END: Final = 1 << 63
-"""The end of a range that goes on however long the file gets."""
+from qunfs.locks.ranges import END
 
 _OF_FLOCK: Final = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}
 _FUSE_LK_OUT: Final = struct.Struct("=QQII")
