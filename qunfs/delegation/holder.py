@@ -104,20 +104,37 @@ class Holder(Client):
     # ---- the driver's side
 
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
-        self._now = now
-        answers = self._from_copies(calls)
+        answers = self.answer_here(calls, now)
         if answers is not None:
-            self.counters["queries answered here"] += len(answers)
             return self._answer(answers)
         request = _Request(self._new_ticket(), list(calls), False, self._last_entry_on(calls), now)
         request.may_follow = not self.backlog.entries
         return self._forward(request)
 
     def submit_update(self, call: Call, now: float) -> int:
+        answer = self.gather_here(call, now)
+        return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
+
+    def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
+        """What the copies answer, without ``followed``; None unless they know all.  It leaves nothing to send."""
         self._now = now
-        call = call.under(self.tenure.lease)
-        answer = self._gather(call) if self._may_gather(call) else None
-        return self._write_through(call) if answer is None else self._answer(answer)
+        answers = self._from_copies(calls)
+        if answers is not None:
+            self.counters["queries answered here"] += len(answers)
+            self.tenure.used = now
+        return answers
+
+    def gather_here(self, call: Call, now: float) -> bytes | None:
+        """The answer of an update that is gathered, or that the copies refuse; else None.  See :meth:`chain_due`."""
+        self._now = now
+        answer = self._gather(call.under(self.tenure.lease)) if self._may_gather(call) else None
+        if answer is not None:
+            self.tenure.used = now
+        return answer
+
+    def chain_due(self) -> float | None:
+        """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
+        return self.sender.due(bool(self._held_back) or not self.tenure.lease)
 
     def submit_flush(self, now: float) -> int:
         """The ticket of a completion that comes when all that has been gathered is at the replicas."""
@@ -170,7 +187,7 @@ class Holder(Client):
         return super().take_output()
 
     def next_tick(self) -> float | None:
-        soonest, due = super().next_tick(), self._chain_due()
+        soonest, due = super().next_tick(), self.chain_due()
         return soonest if due is None or (soonest is not None and soonest < due) else due
 
     def overdue(self, since: float) -> list[float]:
@@ -183,7 +200,6 @@ class Holder(Client):
     # ---- answering here
 
     def _answer(self, result: object) -> int:
-        self.tenure.used = self._now
         ticket = self._new_ticket()
         self._answered.append(Completion(ticket, result, None))
         return ticket
@@ -201,7 +217,6 @@ class Holder(Client):
         return obj in self._busy
 
     def _from_copies(self, calls: Sequence[Call]) -> list[Answer] | None:
-        """Answers without ``followed``, for which the caller asks again; None unless all are known."""
         answers: list[Answer] = []
         for call in calls:
             run = self._query_copy(call) if self._knows(call) else None
@@ -373,11 +388,8 @@ class Holder(Client):
         self.tenure.end()
         self.tenure.pause(self._now)
 
-    def _chain_due(self) -> float | None:
-        return self.sender.due(bool(self._held_back) or not self.tenure.lease)
-
     def _go_on(self) -> None:
-        due = self._chain_due()
+        due = self.chain_due()
         if due is not None and due <= self._now:
             self._send_chain()
         if self.tenure.owed and not self._returning and self._may_give_back():
