@@ -44,7 +44,8 @@ class LastLookup:
 
     def record(self, inode: int, pid: int, asked: float, purpose: Purpose | None = None) -> None:
         """The attributes of an object were fetched for a process; ``purpose``: that of a LOOKUP."""
-        self._last, self._purpose, self._answered = (inode, pid, asked), purpose, self._now()
+        if pid:  # 0 stands for all outside the mount's pid namespace
+            self._last, self._purpose, self._answered = (inode, pid, asked), purpose, self._now()
 
     def of_open(self, inode: int, pid: int, *, writes: bool) -> float | None:
         """When the open that arrives now has asked for its name, if it has.  One that writes must be certain."""

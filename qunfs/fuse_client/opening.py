@@ -28,7 +28,7 @@ class Opener:
     async def open(self, inode: int, flags: int, who: Credentials, thread: int) -> Handle:
         writes = flags & (os.O_ACCMODE | os.O_TRUNC) != os.O_RDONLY
         looked_up = self._last_lookup.of_open(inode, thread, writes=writes)
-        doubts = self._paths.doubts_to_open(thread, inode, looked_up, writes=writes)
+        doubts = self._paths.doubts_to_open(thread, inode, looked_up)
         if not doubts:
             has_attributes = looked_up is not None or self._last_lookup.was_just_now(inode, thread)
             return await self._layer.open(inode, flags, who, has_attributes)

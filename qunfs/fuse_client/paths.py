@@ -74,8 +74,8 @@ class Paths:
     # --- second attempts ----------------------------------------------------------------------------------------------
 
     def refused(self, thread: int, *objects: int, opens: bool = False) -> None:
-        """A request gets ESTALE.  Threads outside the mount's pid namespace are all 0, so nobody knows what they do."""
-        reached = {*objects, *[place.directory for place in self._places.above(objects)]}
+        """A request gets ESTALE.  Threads outside the mount's pid namespace are all 0, so none is let through."""
+        reached = {*objects, *[place.directory for place in self._places.above(objects)]} if thread else set()
         retry = _Retry(self._now() + SLACK_S, call_of(thread), objects[0] if opens and thread else None, reached)
         remember(self._retries, thread, retry, THREADS_MAX)
 
@@ -101,7 +101,7 @@ class Paths:
         """
         if place := self._places.find(directory, name, obj):
             place.is_cached = False
-        if retry := self._retry(thread):
+        if thread and (retry := self._retry(thread)):
             retry.reached.add(obj)
             retry.by[obj] = place
             if retry.opens is not None:
@@ -156,11 +156,9 @@ class Paths:
         own = [place for place in self._own_doubts(obj) if place not in doubts]
         return doubts + [place for place in own if retry is None or retry.may_have_used(place)]
 
-    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None, *, writes: bool = False) -> list[Place]:
+    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None) -> list[Place]:
         """The same for an open; ``looked_up``: when it has asked for the object's last name itself, if it has."""
         retry, places = self._retry(thread), self._places.of(obj)
-        if retry is not None and writes and not thread and obj not in retry.by:
-            retry.reached.discard(obj)  # this may be the first attempt of another thread 0, by the wrong name
         if retry is not None and retry.opens == obj:
             doubts = []
         elif looked_up is not None and places:
@@ -185,7 +183,7 @@ class Paths:
 
     async def require_own(self, who: Credentials, thread: int, obj: int) -> None:
         """Before an object is changed by its name."""
-        if not await self.hold(self.doubts_to_open(thread, obj, None, writes=True), who):
+        if not await self.hold(self.doubts_to_open(thread, obj, None), who):
             self.refused(thread, obj, opens=True)
             raise pyfuse3.FUSEError(errno.ESTALE)
 

@@ -10,9 +10,11 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.places import SLACK_S, Places
+from qunfs.fuse_client.purposes import Purpose
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -24,7 +26,8 @@ from qunfs.vfs.moving import BELIEF_S
 from qunfs.vfs.name_cache import NameCache
 from tests.fuse.namespace import SERVERS, new_core
 
-WHO, THREAD = Credentials(0, 0), 0
+WHO, THREAD = Credentials(0, 0), 1 << 30
+GUARDED = createmode3.GUARDED
 CONTEXT = SimpleNamespace(uid=0, gid=0, pid=THREAD)
 
 
@@ -78,16 +81,30 @@ async def test_a_name_for_which_there_was_no_room_counts_as_wrong(autojump_clock
     assert not paths.doubts(THREAD, 2001)
 
 
-async def test_no_thread_that_cannot_be_told_from_others_writes_by_a_wrong_name(autojump_clock, service, store):
+@pytest.mark.parametrize("directory", [False, True])
+async def test_no_thread_that_cannot_be_told_from_others_goes_by_a_wrong_name(
+    autojump_clock, service, store, directory
+):
     places, paths = checking(service, store)
-    file = (await service.create(WHO, ROOT, b"f~", createmode3.GUARDED, sattr3())).obj
-    places.told(ROOT, b"f", file, trio.current_time())
-    for _ in range(2):  # two threads, or two attempts of one
+    make = service.mkdir(WHO, ROOT, b"f~") if directory else service.create(WHO, ROOT, b"f~", GUARDED, sattr3())
+    obj, require = (await make).obj, paths.require if directory else paths.require_own
+    places.told(ROOT, b"f", obj, trio.current_time())
+    await trio.sleep(2 * BELIEF_S)
+    for attempt in range(3):  # of one thread, or of three
+        if attempt == 2:
+            places.told(ROOT, b"f~", obj, trio.current_time())
+            paths.arrived(0, ROOT, b"f~", obj)
         with pytest.raises(pyfuse3.FUSEError):
-            await paths.require_own(WHO, THREAD, file)
-    places.told(ROOT, b"f~", file, trio.current_time())
-    paths.arrived(THREAD, ROOT, b"f~", file)
-    await paths.require_own(WHO, THREAD, file)
+            await require(WHO, 0, obj)
+    await trio.sleep(1.0 + SLACK_S)
+    await require(WHO, 0, obj)
+
+
+@pytest.mark.parametrize("thread", [0, THREAD])
+def test_nor_does_it_take_the_lookup_of_another_for_its_own(thread):
+    last = LastLookup(lambda: 1.0)
+    last.record(7, thread, 1.0, Purpose.UNKNOWN)
+    assert last.was_just_now(7, thread) == bool(last.of_open(7, thread, writes=False)) == bool(thread)
 
 
 async def test_a_second_attempt_goes_by_what_it_has_looked_up(autojump_clock, service, store):
