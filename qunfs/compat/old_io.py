@@ -29,6 +29,8 @@ from qunfs.vfs.replication import Replication
 
 Void = Callable[[int], None]
 
+YIELD_EVERY: Final = 128
+
 _WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
 
 

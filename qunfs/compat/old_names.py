@@ -235,6 +235,7 @@ RENAMED: Final = {
     "qunfs.fuse_client.mapped.leaves_time": "qunfs.compat.old_io.leaves_time",
     "qunfs.fuse_client.replicated_io.ReplicatedIO": "qunfs.compat.old_io.ReplicatedIO",
     "qunfs.fuse_client.roots.Roots": "qunfs.compat.old_io.Roots",
+    "qunfs.fuse_client.roots.YIELD_EVERY": "qunfs.compat.old_io.YIELD_EVERY",
     "qunfs.fuse_client.namespace.JUST_NOW_S": "qunfs.fuse_client.name_lookup.JUST_NOW_S",
     "qunfs.fuse_client.namespace.NamespaceOperations": "qunfs.fuse_client.operations.QunfsOperations",
     "qunfs.fuse_client.namespace.log": "qunfs.fuse_client.name_lookup.log",

@@ -446,7 +446,7 @@ def _names_blocks(call: Call) -> bool:
 
 def _has_no_guard(call: Call) -> bool:
     """Sent late, it could undo what others have set since."""
-    return call.method == "attr.setxattr" or call.method == "attr.removexattr"
+    return call.method == "attr.setxattr" or call.method == "attr.removexattr" or call.method == "attr.note"
 
 
 def _without_followed(completion: Completion) -> Completion:

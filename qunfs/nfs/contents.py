@@ -5,6 +5,7 @@ from typing import NamedTuple
 from qunfs.nfs.calls import Procedures, changes_of
 from qunfs.nfs.types import SETATTR3res, fattr3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects.contents import COMMIT, PUSH
+from qunfs.objects.notes import NOTE
 from qunfs.protocol.model.operation import Credentials
 
 
@@ -14,6 +15,14 @@ class CONTENTSres(NamedTuple):
     status: nfsstat3
     obj_attributes: fattr3 | None
     root: bytes
+
+
+class NOTEres(NamedTuple):
+    """``had_loss``: whether a loss was noted before."""
+
+    status: nfsstat3
+    obj_attributes: fattr3 | None
+    had_loss: bool
 
 
 class ContentsProcedures(Procedures):
@@ -38,6 +47,13 @@ class ContentsProcedures(Procedures):
         argument = (changes_of(new), guard, *(old or (None, 0)), root, stored)
         reply = await self._update(cred, COMMIT, (file,), argument, home=file, time=new.when)
         return SETATTR3res(reply.status, reply.wcc(file))
+
+    async def note(
+        self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, pause_ms: int | None = None
+    ) -> NOTEres:
+        """Change what a file's attributes show under these names.  For those who may write it."""
+        reply = await self._update(cred, NOTE, (file,), (loss, pause_ms), home=file)
+        return NOTEres(reply.status, reply.attributes(file), bool(reply.result))
 
     async def push(self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int) -> SETATTR3res:
         """Make local contents replicated; NOT_SYNC unless the file still has this ctime, which alone changes."""

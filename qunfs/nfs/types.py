@@ -74,6 +74,16 @@ class fattr3(NamedTuple):
     generation: int = 0
     """Grows when another store takes the contents over; contents of an older generation are void."""
 
+    @property
+    def loss(self) -> int:
+        """The status for which a file has lost bytes, or 0 (qunfs/objects/notes.py)."""
+        return self.rdev[0] if self.type is ftype3.NF3REG else 0
+
+    @property
+    def pause_ms(self) -> int:
+        """For how long a writer of a file asks the others to wait."""
+        return self.rdev[1] if self.type is ftype3.NF3REG else 0
+
 
 class sattr3(NamedTuple):
     """Attributes to set (RFC 1813, section 2.6); None leaves one alone."""

@@ -3,14 +3,12 @@
 import contextlib
 import errno
 import logging
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
 import trio
 
-from qunfs.base.recent import remember
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Vault
 from qunfs.driver.wall_clock import WALL
@@ -20,6 +18,7 @@ from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs import pauses
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
@@ -30,17 +29,6 @@ log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 1024
 """Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
-YIELD_EVERY: Final = 128
-"""Commits of one file after which a mount pauses.  A loser has to read before it tries again, so it would never win."""
-_YIELD_COMMITS: Final = 8
-_YIELD_MAX_S: Final = 1.0
-_PATIENCE: Final = 4
-"""Attempts that an append loses before it asks the winners for a pause."""
-_WISHED_ATTEMPTS: Final = 4
-"""For how many."""
-_WISHES_S: Final = {271_828 + step: 10.0 / 2**step for step in range(10)}
-"""The pauses that it can ask for, by the nanoseconds within the millisecond of an mtime."""
-_MS: Final = 1_000_000
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 """A larger commit is part of a stream, and would only push other blocks out of the cache."""
 
@@ -80,8 +68,6 @@ class Roots:
         self._nursery = nursery
         self._service, self._contents, self._files, self._vault = service, contents, files, vault
         self._kernel = files.kernel
-        self._commits: OrderedDict[int, int] = OrderedDict()
-        files.on_gone.append(lambda obj: self._commits.pop(obj, None))
 
     def state_of(self, file: OpenFile) -> ReplicatedState:
         """Of a replicated file.  Local contents that are still open have been truncated away."""
@@ -184,14 +170,11 @@ class Roots:
             if status is nfsstat3.NFS3_OK:
                 if basis is not None and wcc.after is not None and guard == basis.ctime:
                     basis.ctime = wcc.after.ctime
-                await self._let_others_commit(file.object, self._files.cache.now() - asked)
-                if lost < _PATIENCE and wcc.before is not None:  # else the wish may be its own
-                    await _grant_wish(wcc.before.mtime, wcc.before.ctime)
+                await pauses.after_winning(self._service, who, wcc.after, lost)
                 return
             if status is not nfsstat3.RETRY:
                 self._files.check(status, file.object)
-            if lost + 1 >= _PATIENCE and guard is None and self.draft_of(file).has_appends:
-                await self._wish_for_pause(file, self._files.cache.now() - asked)
+            await pauses.after_losing(self._service, who, file.object, lost, self._files.cache.now() - asked)
             if not await self.follow(file, who):
                 raise StatusError(nfsstat3.NFS3ERR_ACCES)
             if file.removed:
@@ -260,28 +243,3 @@ class Roots:
             state.has_lost_writes = False  # this mount has truncated them away itself
             with contextlib.suppress(OSError):  # qunfs fsck finds what stays
                 self._contents.discard(file.object)
-
-    async def _wish_for_pause(self, file: OpenFile, attempt_s: float) -> None:
-        """A large append stores all its blocks anew at each attempt, and no regular pause is long enough for that.
-
-        So it sets the mtime to now, with last digits that stand for a pause.  Whoever commits next sees that.
-        """
-        now = max(self._files.now_ns(), WALL.after(file.known.ctime))
-        digits = min(_WISHES_S, key=lambda each: abs(_WISHES_S[each] - _WISHED_ATTEMPTS * attempt_s))
-        mtime = now + (digits - now) % _MS
-        owner = Credentials(file.known.uid, file.known.gid)  # nobody else may choose a time
-        with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-            await self._service.setattr(owner, file.object, sattr3(mtime=mtime, when=mtime + 1))
-
-    async def _let_others_commit(self, obj: int, taken_s: float) -> None:
-        count = self._commits.get(obj, 0) + 1
-        remember(self._commits, obj, count)
-        if count % YIELD_EVERY == 0:
-            await trio.sleep(min(_YIELD_COMMITS * taken_s, _YIELD_MAX_S))
-
-
-async def _grant_wish(mtime: int, ctime: int) -> None:
-    """A plain write leaves both times equal.  Of other times, one in 100,000 looks like a wish and costs a pause."""
-    if mtime < ctime and (pause_s := _WISHES_S.get(mtime % _MS)):
-        with contextlib.suppress(OperationGivenUp), may_give_up():  # the commit is done
-            await trio.sleep(pause_s)

@@ -239,13 +239,26 @@ async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_cl
     async def loop(one):
         while True:
             await one.put(obj, b".", flags=APPEND)
-            assert (await one.service.getattr(ALICE, obj)).obj_attributes.mtime < one.files.now_ns() + 20_000_000
 
     blocks.put, slow.files.cache.now = timed, trio.current_time
     for _ in range(loops):
         nursery.start_soon(loop, mount())
     await slow.put(obj, data, flags=APPEND)
     assert data in await slow.get(obj)
+
+
+async def test_a_pause_is_granted_once_and_no_time_asks_for_one(autojump_clock, mount):
+    one, began = mount(), trio.current_time()
+    obj = await one.create()
+    await one.service.setattr(ALICE, obj, sattr3(mtime=271_828))
+    await one.put(obj, b".", flags=APPEND)
+    assert trio.current_time() == began
+    before = (await one.service.getattr(ALICE, obj)).obj_attributes
+    noted = (await mount().service.note(ALICE, obj, pause_ms=3000)).obj_attributes
+    assert noted._replace(rdev=before.rdev) == before
+    for _ in range(2):
+        await one.put(obj, b".", flags=APPEND)
+    assert trio.current_time() == began + 3
 
 
 async def emptied_elsewhere(mount, flags=APPEND):

@@ -3,6 +3,7 @@
 from qunfs.objects.ids import ROOT
 from tests.dump.conftest import dump, grow, load, new_core, tree_of
 from tests.fsck.conftest import Bench
+from tests.nfs.conftest import ROOT_USER
 from tests.nfs.tree import check_tree
 
 
@@ -24,3 +25,11 @@ async def test_an_empty_tree_survives(bench: Bench) -> None:
     await load(other, data)
     assert tree_of(other) == tree_of(bench.core)
     assert tree_of(other).keys() == {ROOT}
+
+
+async def test_a_file_with_notes_is_kept_without_them(bench: Bench) -> None:
+    file = await bench.make(ROOT, b"f")
+    before, other = tree_of(bench.core), new_core()
+    assert (await bench.service.note(ROOT_USER, file, loss=5, pause_ms=1)).obj_attributes.loss
+    await load(other, (await dump(bench))[0])
+    assert tree_of(other) == before

@@ -1,0 +1,38 @@
+"""A commit that has lost must read and store before it tries again, so it never overtakes a busy writer.
+
+So it leaves a note with the file that asks for a pause.  Whoever commits next finds that in the answer.
+"""
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
+from qunfs.objects.notes import PAUSE_MS_MAX
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.cheap_lock import may_give_up
+
+_PATIENCE: Final = 4
+"""Attempts that a commit loses before it asks."""
+_WISHED_ATTEMPTS: Final = 4
+"""For how many it asks."""
+
+
+async def after_losing(service: MetadataService, who: Credentials, obj: int, lost: int, attempt_s: float) -> None:
+    """``lost`` counts the attempts before this one."""
+    if lost + 1 >= _PATIENCE:
+        with suppress(OperationRefused):  # the replicas keep no notes yet
+            await service.note(who, obj, pause_ms=min(1 + int(1000 * _WISHED_ATTEMPTS * attempt_s), PAUSE_MS_MAX))
+
+
+async def after_winning(service: MetadataService, who: Credentials, attributes: fattr3 | None, lost: int) -> None:
+    """Grant a pause unless the wish may be this commit's own, and take the note away: its writer may be dead."""
+    if attributes is not None and attributes.pause_ms:
+        with suppress(QunfsError, OSError):  # the commit is done
+            if lost < _PATIENCE:
+                with may_give_up():
+                    await trio.sleep(attributes.pause_ms / 1000)
+            await service.note(who, attributes.fileid, pause_ms=0)
