@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 import msgpack
 
+from qunfs.delegation.commits import NEVER, stamped
 from qunfs.protocol.client.group import BYTES_MAX, Group
 from qunfs.protocol.model.operation import CHAIN, MEMBERS_MAX, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
@@ -18,6 +19,8 @@ from qunfs.protocol.model.packing import pack
 _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
+_COMMIT: Final = 7
+"""An update with blocks.  Earlier releases, which would not store them, take it for damage."""
 _LOAD_OF_OBJECT: Final = 5
 """A chain has room for 32 members, but only for seven objects beside its home."""
 _JOURNAL_BYTES: Final = 1024 * 1024
@@ -37,7 +40,7 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "fresh", "is_barred", "load", "member", "mtime", "since")
+    __slots__ = ("answer", "blocks", "fresh", "is_barred", "is_held", "load", "member", "mtime", "since")
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
@@ -46,6 +49,17 @@ class Entry:
         """Whether it is to be dropped at its turn."""
         self.mtime: int | None = None
         """If it tells of writes: the one that the file had before."""
+        self.blocks: dict[bytes, bytes] | None = None
+        """Of a commit: the new ones, sealed, by name."""
+        self.is_held = False
+        """Whether it may not leave before they are stored."""
+
+    def carry(self, blocks: dict[bytes, bytes]) -> None:
+        """Have a commit wait for its blocks."""
+        self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
+
+    def block_bytes(self) -> int:
+        return 0 if self.blocks is None else sum([len(block) for block in self.blocks.values()])
 
 
 class Backlog:
@@ -58,6 +72,8 @@ class Backlog:
         self.added = self.done = 0
         self.load = 0
         """About how many chains this mount's entries will fill, times MEMBERS_MAX."""
+        self.carried = 0
+        """The bytes of their blocks."""
         self.last_of: Final[dict[int, int]] = {}
         """By object the number of its last entry, while that is here."""
         self._sending: tuple[bytes, int, int] | None = None
@@ -71,9 +87,11 @@ class Backlog:
 
     def _replay(self, record: bytes) -> None:
         fields = msgpack.unpackb(record)
-        if fields[0] == _UPDATE:
+        if fields[0] == _UPDATE or fields[0] == _COMMIT:
             entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
             entry.mtime = fields[3] if len(fields) > 3 else None
+            if fields[0] == _COMMIT:
+                entry.carry(fields[4])
             self._enter(entry)
         elif fields[0] == _SENDING:
             self._sending = (fields[1], fields[2], fields[3])
@@ -99,8 +117,15 @@ class Backlog:
         self.entries.append(entry)
         self.added += 1
         self.load += entry.load
+        self.carried += entry.block_bytes()
         for obj in entry.member.objects:
             self.last_of[obj] = self.added
+
+    def is_held(self) -> bool:
+        """Whether the next chain waits for blocks."""
+        if self._sending is None:
+            return self.entries[0].is_held
+        return True in [self.entries[place].is_held for place in range(self._sending[2])]
 
     def chain(self, session: bytes, n: int) -> Call | None:
         """What to send next to n servers; None while the journal can neither note that nor be emptied."""
@@ -108,8 +133,10 @@ class Backlog:
             return self._same_chain(*self._sending)
         group, first = Group(), self.entries[0].member
         for entry in self.entries:
-            if entry.is_barred or not (
-                _travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh)
+            if (
+                entry.is_barred
+                or entry.is_held
+                or not (_travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh))
             ):
                 break
         self._sequence += 1
@@ -139,6 +166,7 @@ class Backlog:
         for _ in range(count):
             self.done += 1
             self.load -= self.entries[0].load
+            self.carried -= self.entries[0].block_bytes()
             for obj in self.entries.popleft().member.objects:
                 if self.last_of[obj] == self.done:
                     del self.last_of[obj]
@@ -158,7 +186,7 @@ class Backlog:
     def _record(self, record: bytes) -> bool:
         if self._journal is None:
             return False
-        if self._is_outdated or self._written > _JOURNAL_BYTES:
+        if self._is_outdated or self._written > _JOURNAL_BYTES + 4 * self.carried:
             self._written, self._is_outdated = 0, not self._journal.rewrite([*self.records(), record])
         else:
             self._written += len(record)
@@ -167,6 +195,8 @@ class Backlog:
 
 
 def _record_of(entry: Entry) -> bytes:
+    if entry.blocks is not None:
+        return pack((_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks))
     if entry.mtime is None:
         return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
     return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime))

@@ -6,6 +6,7 @@ import msgpack
 
 from qunfs.objects.attributes import parse_changes
 from qunfs.objects.codes import NAME_MAX, nfsstat3
+from qunfs.objects.contents import COMMIT
 from qunfs.objects.rename import EXCHANGE
 from qunfs.objects.state import Attributes, unpack_attributes
 from qunfs.protocol.model.operation import Operation
@@ -41,23 +42,27 @@ def under_another_name(member: Operation, refusal: bytes) -> Operation | None:
 
 
 def guarded(member: Operation, seen: Attributes) -> Operation:
-    """A SETATTR that replicas refuse after any other change, so that it undoes none however late it comes."""
-    changes, guard = msgpack.unpackb(member.argument)
-    return member if guard is not None else _with_argument(member, (changes, seen.ctime))
+    """A SETATTR or commit that replicas refuse after any other change, so that it undoes none however late it comes."""
+    argument = msgpack.unpackb(member.argument)
+    return member if argument[1] is not None else _with_argument(member, [argument[0], seen.ctime, *argument[2:]])
 
 
 def only_the_writes(member: Operation, refusal: bytes, mtime: int | None) -> Operation | None:
     """The update to make instead if its guard has failed and it tells of writes, whose size is due in any case.
 
     ``mtime``: what the holder saw before.  If it is another one by now, somebody has set the times, and they stay.
+    A commit still needs its old root.
     """
     if mtime is None or status_of(refusal) is not nfsstat3.NFS3ERR_NOT_SYNC:
         return None
     now = unpack_attributes(msgpack.unpackb(refusal)[2][0][2])
-    new = parse_changes(msgpack.unpackb(member.argument, use_list=False)[0])
+    argument = msgpack.unpackb(member.argument, use_list=False)
+    new = parse_changes(argument[0])
+    if not new.wrote:  # a truncation
+        return None
     times = (new.atime, new.mtime) if now.mtime == mtime else (None, now.mtime)
     changes = (None, None, None, new.size, times[0], times[1], True, new.store, new.generation)
-    return _with_argument(member, (changes, now.ctime))
+    return _with_argument(member, [changes, now.ctime, *argument[2:]])
 
 
 def sets_rights(member: Operation) -> bool:
@@ -67,12 +72,17 @@ def sets_rights(member: Operation) -> bool:
 
 
 def _with_argument(member: Operation, argument: object) -> Operation:
+    return with_packed_argument(member, pack(argument))
+
+
+def with_packed_argument(member: Operation, argument: bytes) -> Operation:
+    """The same update with another argument."""
     return Operation(
         member.objects,
         member.types,
         member.method,
         member.version,
-        pack(argument),
+        argument,
         member.credentials,
         member.client_time,
         member.home,
@@ -82,6 +92,8 @@ def _with_argument(member: Operation, argument: object) -> Operation:
 
 def written_by(member: Operation) -> int | None:
     """The file of which an update tells that it was written to."""
+    if member.method == COMMIT:
+        return member.home
     if member.method == SETATTR and parse_changes(msgpack.unpackb(member.argument, use_list=False)[0]).wrote:
         return member.home
     return None

@@ -7,15 +7,17 @@ Whatever goes to the replicas waits for the gathered updates that it could overt
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from enum import Enum
 from typing import Final
 
 from qunfs.delegation.backlog import Backlog, Entry
-from qunfs.delegation.conflicts import SETATTR, guarded, written_by
+from qunfs.delegation.commits import oldest_stamp
+from qunfs.delegation.conflicts import SETATTR, guarded, named_by, written_by
 from qunfs.delegation.copies import split_report
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
-from qunfs.objects.contents import COMMIT, PUSH
+from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
 from qunfs.objects.locks import LOCK
 from qunfs.objects.receipts import ONCE
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
@@ -26,7 +28,7 @@ from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client, Completion, Output
 from qunfs.protocol.client.update import update
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Operation, Registry
@@ -84,6 +86,12 @@ class Holder(Client):
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
         """Objects whose own updates are gathered even in WRITE_THROUGH mode."""
+        self.fresh_ns = FRESH_NS
+        """For how long after its blocks were stored a gathered commit may be sent."""
+        self.on_awaited: Callable[[], None] | None = None
+        """Called when somebody begins to wait for the backlog."""
+        self.has_lost_writes: Callable[[int], bool] | None = None
+        """Of a file; such a one gets no new name."""
         self._held_back: list[_Request] = []
         self._sent: dict[int, _Request] = {}
         self._busy: dict[int, int] = {}
@@ -124,10 +132,13 @@ class Holder(Client):
             self.tenure.used = now
         return answers
 
-    def gather_here(self, call: Call, now: float) -> bytes | None:
-        """The answer of an update that is gathered, or that the copies refuse; else None.  See :meth:`chain_due`."""
+    def gather_here(self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None) -> bytes | None:
+        """The answer of an update that is gathered, or that the copies refuse; else None.  See :meth:`chain_due`.
+
+        A commit is gathered only with its new ``blocks``, which the caller then sees to (commits.py).
+        """
         self._now = now
-        answer = self._gather(call.under(self.tenure.lease)) if self._may_gather(call) else None
+        answer = self._gather(call.under(self.tenure.lease), blocks) if self._may_gather(call) else None
         if answer is not None:
             self.tenure.used = now
         return answer
@@ -242,16 +253,16 @@ class Holder(Client):
         has_room = len(self.backlog.entries) < BACKLOG_MAX and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_room and self.sender.has_time(self.tenure.opening_s) and not call.everyone and self._knows(call)
 
-    def _gather(self, call: Call) -> bytes | None:
+    def _gather(self, call: Call, blocks: dict[bytes, bytes] | None) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns)
-        if method is None or _needs_receipts(call) or _names_blocks(call) or len(member.wire) > BYTES_MAX:
+        if method is None or _needs_receipts(call) or len(member.wire) > BYTES_MAX:
             return None
-        if _has_no_guard(call):
+        if _has_no_guard(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)
-        row = views[call.home].get(ATTRIBUTES_ROW) if call.method == SETATTR else None
+        row = views[call.home].get(ATTRIBUTES_ROW) if call.method == SETATTR or call.method == COMMIT else None
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
@@ -259,6 +270,8 @@ class Holder(Client):
         if row is not None and run.code is Code.OK:
             seen = unpack_attributes(row)
             entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
+        if blocks is not None:
+            entry.carry(blocks)
         if run.code is not Code.OK or not self.backlog.add(entry):
             return None
         for obj, view in views.items():
@@ -280,6 +293,8 @@ class Holder(Client):
     def _forward(self, request: _Request) -> int:
         if self._must_wait(request):
             self._held_back.append(request)
+            if self.on_awaited is not None:
+                self.on_awaited()
         else:
             self._send(request)
         return request.ticket
@@ -289,13 +304,23 @@ class Holder(Client):
 
     def _send(self, request: _Request) -> None:
         self._sent[request.ticket] = request
-        if request.is_update:
+        if request.is_update and self._names_a_loss(request.calls[0]):
+            error = BytesLost("a file has lost bytes and gets no new name: write it anew, or copy it")
+            self.completions.append(Completion(request.ticket, None, error))
+        elif request.is_update:
             self._submit(update(self._context, request.calls[0]), self._now, request.calls[0], request.ticket)
         elif request.calls:
             self._note_expected(request)
             self._submit(fetch(self._context, request.calls), self._now, None, request.ticket)
         else:
             self.completions.append(Completion(request.ticket, [], None))
+
+    def _names_a_loss(self, call: Call) -> bool:
+        """A rename or link may have waited behind the commit of its file."""
+        has_lost_writes = self.has_lost_writes
+        if has_lost_writes is None or not self.sender.spared:
+            return False
+        return True in [has_lost_writes(obj) for obj in named_by(as_member(call, self.wall_ns))]
 
     def _note_expected(self, request: _Request) -> None:
         for place, call in enumerate(request.calls):
@@ -409,10 +434,22 @@ class Holder(Client):
             self._release(self.sender.obstacle)
             return
         self.counters["chains"] += 1
-        ticket = self._submit(update(self._context, chain), self._now)
+        ticket = self._submit(update(self._context, self._while_fresh(chain)), self._now)
         self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
 
+    def _while_fresh(self, chain: Call) -> Call:
+        """Replicas go by a commit's own time, which stays the same however long its chain is tried."""
+        stored = oldest_stamp(chain.members)
+        return replace(chain, only_if=lambda: self.is_fresh(stored)) if stored else chain
+
+    def is_fresh(self, stored_ns: int) -> bool:
+        """Whether a commit with this stamp, or with 0 for none, may be sent."""
+        return not stored_ns or self.wall_ns - stored_ns <= self.fresh_ns
+
     def _chain_ended(self, chain: Call, completion: Completion, began: float) -> None:
+        if completion.error is not None and not self.is_fresh(oldest_stamp(chain.members)):
+            self.sender.again()
+            return
         if self.sender.ended(chain, completion, self._now):
             for obj, _ in chain.objects:
                 self.tenure.copies.confirm(obj, began)
@@ -440,7 +477,7 @@ def _needs_receipts(call: Call) -> bool:
 
 
 def _names_blocks(call: Call) -> bool:
-    """Sent from a journal days later, it could name blocks that are gone."""
+    """Sent from a journal days later without its blocks, it could name some that are gone."""
     return call.method == COMMIT or call.method == PUSH
 
 

@@ -53,7 +53,7 @@ class Sender:
     def due(self, is_awaited: bool) -> float | None:
         """When to send the next chain."""
         entries = self._backlog.entries
-        if self._is_sending or not entries:
+        if self._is_sending or not entries or self._backlog.is_held():
             return None
         if self.obstacle is not None:
             return self._retry_at
@@ -68,6 +68,10 @@ class Sender:
             )
         self._is_sending, self._sent_at = call is not None, now
         return call
+
+    def again(self) -> None:
+        """In place of :meth:`ended`: the chain may have taken effect, and is to be sent once more."""
+        self._is_sending = False
 
     def ended(self, call: Call, completion: Completion, now: float) -> bool:
         """Take in the outcome of a chain; whether replicas have answered as the holder did."""

@@ -12,6 +12,7 @@ from qunfs.compat.old_names import attributes_of
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import (
+    BytesLost,
     JournalUnwritable,
     NoRoom,
     OperationGivenUp,
@@ -129,7 +130,7 @@ def _fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     if isinstance(error, WrongClock):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ETIME)
-    if isinstance(error, NoRoom | JournalUnwritable | OutcomeUnknown):
+    if isinstance(error, NoRoom | JournalUnwritable | BytesLost | OutcomeUnknown):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ENOSPC if isinstance(error, NoRoom) else errno.EIO)
     if isinstance(error, OperationRefused):  # cluster.toml does not let this client act for that user

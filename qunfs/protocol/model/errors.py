@@ -13,6 +13,10 @@ class JournalUnwritable(LocalError):
     """Gathered updates cannot be sent, because the mount's journal can neither note that nor be emptied."""
 
 
+class BytesLost(LocalError):
+    """A file whose gathered commit was refused gets no new name."""
+
+
 class PeerError(QunfsError):
     """A replica or a client did what a correct one does not do."""
 
