@@ -97,6 +97,7 @@ TIERS: Final = {
     "contents/test_logs.py": FULL,
     "contents/test_logs.py::test_followers_read_what_the_log_has_in_the_end": LONG,
     "contents/test_names.py": LONG,
+    "contents/test_write_back.py": LONG,
     "deploy/test_containers.py": LONG,
     "deploy/test_operations_page.py": LONG,
     "deploy/test_running.py": LONG,

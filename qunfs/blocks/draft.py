@@ -149,18 +149,26 @@ class Draft:
         """
         whole = None if self.has_appends else whole  # they lie elsewhere at each attempt
         names = dict(whole or {})
+        written, is_cut = self._patches, size is not None and size < self.size
+        version, batch = await self.seal(size, cached, names)
+        await batch.store(shortens=is_cut)
+        if whole is not None:
+            changed = names.keys() & written.keys()
+            whole.update({index: names[index] for index in changed if written[index].covers(0, BLOCK_BYTES)})
+        self.stored = version
+        return version
+
+    async def seal(
+        self, size: int | None = None, cached: bool = True, leaves: dict[int, bytes] | None = None
+    ) -> tuple[Version, Batch]:
+        """The first half of :meth:`store`: the version, and the blocks that the servers need for it."""
         base, written, batch = self.base, self._patches, Batch(self._vault)
         size = self.size if size is None else size
         is_cut = size < self.size
         root = b"" if not size else None if is_cut else await self._on_top(batch, base, written, size)
         if root is None:
-            root = await self._merged(batch, base, written, size, is_cut, names, cached)
-        await batch.store(shortens=is_cut)
-        if whole is not None:
-            changed = names.keys() & written.keys()
-            whole.update({index: names[index] for index in changed if written[index].covers(0, BLOCK_BYTES)})
-        self.stored = Version(root, size)
-        return self.stored
+            root = await self._merged(batch, base, written, size, is_cut, {} if leaves is None else leaves, cached)
+        return Version(root, size), batch
 
     async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:
         """The root with what was written as one more piece; None if the tree has to change."""

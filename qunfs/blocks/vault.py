@@ -2,7 +2,7 @@
 
 import contextlib
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 import trio
@@ -44,6 +44,8 @@ class Vault:
         self.for_shortening: Final = for_shortening or servers
         self.seal: Final = seal
         self.cache: Final = BlockCache() if cache is None else cache
+        self.unstored: Callable[[bytes], bytes | None] = lambda _: None
+        """Finds a sealed block that is still on its way to the servers."""
         self._fetching: dict[bytes, trio.Event] = {}
         self._stacks: OrderedDict[bytes, pieces.Stack] = OrderedDict()
 
@@ -88,7 +90,9 @@ class Vault:
         done = trio.Event()
         self._fetching.update(dict.fromkeys(names, done))
         try:
-            blocks = [self.seal.open(sealed) for sealed in await self.servers.get(names)]
+            here = [self.unstored(name) for name in names]
+            fetched = iter(await self.servers.get([n for n, sealed in zip(names, here, strict=True) if not sealed]))
+            blocks = [self.seal.open(sealed or next(fetched)) for sealed in here]
             for name, plain in zip(names, blocks, strict=True):
                 self.cache.add(name, plain)
             return blocks
@@ -106,7 +110,7 @@ class Batch:
 
     def __init__(self, vault: Vault) -> None:
         self.vault: Final = vault
-        self._sealed: dict[bytes, bytes] = {}
+        self.sealed: Final[dict[bytes, bytes]] = {}
 
     def add(self, plain: bytes, *, cached: bool = True) -> bytes:
         """The name of a block."""
@@ -115,20 +119,20 @@ class Batch:
             return HOLE
         sealed = self.vault.seal.seal(plain)
         name = name_of(sealed)
-        self._sealed[name] = sealed
+        self.sealed[name] = sealed
         if cached:
             self.vault.cache.add(name, plain)
         return name
 
     async def get(self, name: bytes) -> bytes:
         """A block of this batch, or an older one."""
-        sealed = self._sealed.get(name)
+        sealed = self.sealed.get(name)
         return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
 
     async def store(self, *, shortens: bool = False) -> None:
         """Return when enough servers have all on disk.  Raises OSError."""
-        if self._sealed:
-            await (self.vault.for_shortening if shortens else self.vault.servers).put(self._sealed)
+        if self.sealed:
+            await (self.vault.for_shortening if shortens else self.vault.servers).put(self.sealed)
 
 
 def without_zeros(plain: bytes) -> bytes:

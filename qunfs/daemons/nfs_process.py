@@ -54,7 +54,7 @@ from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, FolderInUse, raise_descriptor_limit
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.gathering import gathering
-from qunfs.vfs.replication import replicating
+from qunfs.vfs.replication import outbox_of, replicating
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -100,9 +100,9 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
             async with (
-                gathering(core, mode, request.contents, store.identity) as gathered,
-                store.syncing.running(),
                 block_access(request.cluster, request.client) as (blocks, way),
+                gathering(core, mode, request.contents, store.identity, outbox_of(core, way)) as gathered,
+                store.syncing.running(),
                 replicating(way, request.contents) as replication,
                 server_locks(service, client.index, store) as locks,
             ):

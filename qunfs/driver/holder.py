@@ -40,6 +40,10 @@ class HoldingClient(QuClient):
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))
         self._wake_pump()
 
+    def wake(self) -> None:
+        """A chain may have become due."""
+        self._wake_pump()
+
     async def flush(self) -> None:
         """Wait until the replicas have all that was gathered.  Raises what keeps it from them."""
         self._client.wall_ns = WALL.now()

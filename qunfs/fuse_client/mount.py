@@ -35,7 +35,7 @@ from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore, raise_descriptor_limit
 from qunfs.vfs.gathering import gathering
 from qunfs.vfs.locking import locking
-from qunfs.vfs.replication import BlockAccess, replicating
+from qunfs.vfs.replication import BlockAccess, outbox_of, replicating
 
 log = logging.getLogger(__name__)
 
@@ -124,7 +124,7 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (
-                gathering(client, mode, contents, store.identity) as gathered,
+                gathering(client, mode, contents, store.identity, outbox_of(client, blocks)) as gathered,
                 store.syncing.running(),
                 replicating(blocks, contents) as replication,
                 nullcontext()

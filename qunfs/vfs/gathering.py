@@ -23,6 +23,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
+from qunfs.vfs.outbox import TOGETHER_S, Outbox
 from qunfs.vfs.refused import leave_refused, take_refused
 
 T = TypeVar("T")
@@ -42,8 +43,14 @@ _UNLINKING: Final = ("dir.remove", "dir.rename")
 class Gathering:
     """Of a mount with a client that holds delegations; without one, nothing is ever gathered."""
 
-    def __init__(self, client: HoldingClient | None = None, mode: Mode = Mode.NONE) -> None:
+    def __init__(
+        self, client: HoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
+    ) -> None:
         self._client = client
+        self.outbox: Final = outbox
+        self._lost_at_start: Final[list[int]] = []
+        if client is not None:
+            client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
         """Whether only the changes of open files are gathered, until they are closed."""
         self._reported = 0
@@ -63,10 +70,20 @@ class Gathering:
         """The objects of those that took no effect at all."""
         return () if self._client is None else self._client.holder.sender.spared
 
-    def tell_lost_writes(self, to: Callable[[int], None]) -> None:
-        """From now on, of each file whose commit is among those."""
+    def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
+        """Of each file whose commit is among those.  While it ``has_lost`` them, no waiting update gives it a name."""
         if self._client is not None:
-            self._client.holder.sender.on_lost_writes = to
+            self._client.holder.sender.on_lost_writes, self._client.holder.has_lost_writes = to, has_lost
+        while self._lost_at_start:
+            to(self._lost_at_start.pop())
+
+    def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
+        """Where a commit of so many bytes is likely to be queued.  By default only a file's first one is."""
+        if self._client is None or self.outbox is None or not self.lease_on(obj):
+            return None
+        if self.joins_changes and not (is_empty and obj in self._client.holder.deferred):
+            return None
+        return self.outbox if self.outbox.has_room(size) else None
 
     def lease(self) -> bytes:
         """The mount's lease; empty unless it is valid."""
@@ -139,7 +156,9 @@ class Gathering:
 
 
 @contextlib.asynccontextmanager
-async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes) -> AsyncIterator[Gathering]:
+async def gathering(
+    client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
+) -> AsyncIterator[Gathering]:
     """Use delegations and the journal of a locked contents folder within the block.  Raises LocalError."""
     journal = JournalFile(folder)
     take_refused(folder)
@@ -157,13 +176,16 @@ async def gathering(client: HoldingClient | None, mode: Mode, folder: Path, tag:
         yield Gathering()
         return
     client.delegate(mode, tag, backlog)
-    gathered = Gathering(client, mode)
+    gathered, storing = Gathering(client, mode, outbox), trio.CancelScope()
+    if outbox is not None:  # in no nursery: it outlasts the block's cancellation, whose errors stay as they are
+        trio.lowlevel.spawn_system_task(outbox.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)
     try:
         yield gathered
     finally:
         seconds = FINAL_FLUSH_S if backlog.entries else RETURN_S
         with trio.move_on_after(seconds, shield=True), contextlib.suppress(QunfsError):
             await client.resign()
+        storing.cancel()
         is_kept = journal.close(backlog.close())
         leave_refused(folder, gathered.untold + (0 if is_kept else len(backlog.entries)))
         if backlog.entries and is_kept:

@@ -60,10 +60,12 @@ class FileLayer:
         self._reports = reports = Reports(files, store.identity)
         local = LocalContents(service, store, files, reports, on_lost_writes)
         self._contents: Final[Contents] = (
-            local if replication is None else ReplicatedContents(service, store, files, reports, local, replication)
+            local
+            if replication is None
+            else ReplicatedContents(service, store, files, reports, local, replication, self._is_locking)
         )
         reports.contents = self._contents
-        self._gathering.tell_lost_writes(lambda obj: files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO)))
+        self._gathering.tell_lost_writes(self._commit_refused, files.losses.has)
         self._space = self._contents.space if isinstance(self._contents, ReplicatedContents) else None
         if on_lost_writes is None:
             store.syncing.report = self._report_local
@@ -74,6 +76,19 @@ class FileLayer:
         self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
         self.watch_pages = announcing.watch_pages
         self.locker: Locker | None = None
+
+    def _is_locking(self, obj: int) -> bool:
+        """A lock may guard other files too.  A commit of its own file names the claim, while that is kept."""
+        return self.locker is not None and (obj in self.locker.keepers or bool(self.locker.held()))
+
+    def _commit_refused(self, obj: int) -> None:
+        """A queued one."""
+        self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
+        file = self._files.find(obj)
+        if file is not None and file.replicated is not None and not file.removed:
+            file.replicated.root_ctime = 0  # so the true root is followed, although it may be older
+            file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
+            self._kernel.misplaced(file)
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""

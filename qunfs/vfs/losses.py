@@ -58,6 +58,10 @@ class Losses:
         """The file is no more."""
         self._lost.pop(obj, None)
 
+    def has(self, obj: int) -> bool:
+        """Whether a file has lost bytes."""
+        return obj in self._lost
+
     def require_whole(self, obj: int) -> None:
         """Raise the reason of a file's loss, if it has had one."""
         if loss := self._lost.get(obj):

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -56,7 +57,12 @@ class ReplicatedContents:
         reports: Reports,
         local: Contents,
         replication: Replication,
+        is_locking: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        """``is_locking``: whether a lock may guard a file, whose commit then is not queued."""
+        self._is_locking = is_locking
+        if files.gathering.outbox is not None:
+            replication.vault.unstored = files.gathering.outbox.find
         self._files, self._reports, self._local, self._kernel = files, reports, local, files.kernel
         files.stores.add(REPLICATED)
         self._roots = Roots(service, store, files, replication.vault, replication.nursery)
@@ -227,7 +233,8 @@ class ReplicatedContents:
             await self._local.commit(file, new, who, guard)
             return
         try:
-            await self._roots.commit(file, new, who, guard)
+            if guard is not None or self._is_locking(file.object) or not await self._roots.queue(file, new, who):
+                await self._roots.commit(file, new, who, guard)
         except StatusError as error:
             self._raise_unless_removed(file, error)
 

@@ -1,6 +1,7 @@
 """What a mount or an NFS server needs for replicated contents."""
 
 import contextlib
+import math
 import os
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
@@ -13,6 +14,8 @@ from qunfs.blocks.cache import DISK_BYTES, BlockCache
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Servers, Vault
 from qunfs.cluster.times import DEFAULT_TIMES
+from qunfs.driver.holder import HoldingClient
+from qunfs.vfs.outbox import Outbox
 from qunfs.vfs.space import Gauge
 
 Room = Callable[[], tuple[int, int] | None]
@@ -53,6 +56,14 @@ class Replication:
             return local
         total, free = (size // local.f_frsize for size in room)
         return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
+
+
+def outbox_of(client: HoldingClient | None, access: BlockAccess | None) -> Outbox | None:
+    """None where contents are local, or nothing is ever queued."""
+    if client is None or access is None:
+        return None
+    space = (lambda: math.inf) if access.gauge is None else access.gauge.space
+    return Outbox(client, access.servers, space, access.grace_s)
 
 
 @contextlib.asynccontextmanager

@@ -24,6 +24,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import OpenFile, ReplicatedState
+from qunfs.vfs.outbox import NotQueued, Queuing
 
 log = logging.getLogger(__name__)
 
@@ -137,6 +138,30 @@ class Roots:
                 self._kernel.invalidate(file.object)
         self._kernel.followed(file.object, version)
         state.root_ctime = ctime
+
+    async def queue(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
+        """What :meth:`commit` does, without waiting for any server; False if that cannot be, and nothing was done.
+
+        Not for appends: if others went ahead, nobody would be there to repeat them at the new end.
+        """
+        state, size = file.replicated, None if new.wrote else new.size
+        if state is None or state.basis is not None or state.draft.has_appends or not is_replicated(file):
+            return False
+        draft, base, asked = state.draft, state.draft.base, self._files.cache.now()
+        outbox = self._files.gathering.outbox_for(file.object, draft.held, is_empty=not base.size)
+        if outbox is None:
+            return False
+        try:
+            version, batch = await draft.seal(size)
+            service = self._service.through(Queuing(outbox, batch.sealed))
+            new = new._replace(size=version.size, store=REPLICATED, generation=None)
+            status, wcc = await service.commit(who, file.object, new, base, version.root, self._files.now_ns())
+        except (NotQueued, OSError):
+            return False
+        if status is not nfsstat3.NFS3_OK or wcc.after is None:
+            return False
+        self._committed(file, version, wcc.after, asked)
+        return True
 
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
         """SETATTR with all that was written, and with ``new.size`` unless ``new.wrote``.  The lock is held."""

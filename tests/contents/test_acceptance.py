@@ -177,4 +177,6 @@ def test_kills_lose_nothing_that_was_synced_or_closed(machines, desk, options, s
         finally:
             machines.end(top)
             mounts.detach(top, lazy=True)
+    if options:  # the next mount sends what was closed
+        mounts.unmount(machines.mount(2))
     writer.check(desk / name, dots.stat().st_size)

@@ -34,7 +34,7 @@ def machines():
 
 @pytest.fixture(scope="module")
 def tops(machines):
-    return machines.mount(0, f"{FOR_EVER},async"), machines.mount(1, FOR_EVER)
+    return machines.mount(0, FOR_EVER), machines.mount(1, FOR_EVER)
 
 
 @pytest.fixture

@@ -137,13 +137,13 @@ class Site:
 
 
 @contextlib.contextmanager
-def running_site(clients: int) -> Iterator[Site]:
-    """Six replicas.  System calls that hang end with the mounts, and their test fails."""
+def running_site(clients: int, b: int = 1, contents: str = "local") -> Iterator[Site]:
+    """Six replicas by default.  System calls that hang end with the mounts, and their test fails."""
     skip_without_fuse()
     with contextlib.ExitStack() as endings:
         base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
         base.chmod(0o755)
-        site = Site(endings.enter_context(running(base / "c", b=1, clients=clients)), endings)
+        site = Site(endings.enter_context(running(base / "c", b=b, clients=clients, contents=contents)), endings)
         watchdog = threading.Timer(HANG_S, lambda: [mount.process.kill() for mount in site.mounts])
         watchdog.start()
         endings.callback(watchdog.cancel)

@@ -36,7 +36,11 @@ def late_roots_are_taken() -> None:
     returns(contents._require_fresh, None)
 
 
-@mutant("commits are not gathered", WHERE, "tests/delegation/test_gathering.py::test_a_root_is_never_gathered")
+@mutant(
+    "commits are not gathered without their blocks",
+    WHERE,
+    "tests/delegation/test_gathering.py::test_a_root_is_never_gathered_without_its_blocks",
+)
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""
     returns(holder._names_blocks, False)

@@ -1,0 +1,126 @@
+"""Replicated contents under ``-o writeback``, between a real mount that holds its queue back and another."""
+
+import errno
+import fcntl
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from qunfs.block_server.supervisor import block_pid
+from qunfs.vfs.journal import JournalFile
+from tests.contents.machines import opened
+from tests.fuse.conftest import refused
+from tests.fuse.holders import ASKING, fsync, running_site
+from tests.support.programs import eventually, stopped
+
+
+@pytest.fixture(scope="module")
+def site():
+    with running_site(clients=3, b=0, contents="replicated") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def holder(site):
+    return site.mount("writeback,cache_mb=0", lingers=True)
+
+
+@pytest.fixture(scope="module")
+def other(site):
+    return site.mount(ASKING)
+
+
+@pytest.fixture
+def here(holder):
+    """A delegated directory with a file that the replicas know."""
+    made = holder.delegated()
+    (made / "conf").write_text("old")
+    fsync(made)
+    return made
+
+
+def without_blocks(site):
+    return stopped(block_pid(site.cluster, 0))
+
+
+def carried(mount):
+    return JournalFile(mount.contents).backlog().carried
+
+
+def replace_conf(here):
+    text = os.urandom(5000).hex()
+    (here / "tmp").write_text(text)
+    (here / "tmp").rename(here / "conf")
+    return text
+
+
+def test_close_waits_for_no_server_and_fsync_for_all(site, holder, other, here):
+    with ThreadPoolExecutor(1) as threads:
+        with without_blocks(site):
+            text = replace_conf(here)
+            assert (here / "conf").read_text() == text
+            syncing = threads.submit(fsync, here / "conf")
+            eventually((other.view(here) / "tmp").exists)  # what came before the commit has left
+            assert (other.view(here) / "tmp").stat().st_size == 0
+            assert (other.view(here) / "conf").stat().st_size == len("old")
+            assert not syncing.done()
+        syncing.result()
+    assert not holder.unsent()
+    assert (other.view(here) / "conf").read_text() == text
+
+
+def test_the_next_mount_stores_the_blocks_of_a_killed_one(site, holder, other, here):
+    with without_blocks(site):
+        (here / "first").write_bytes(os.urandom(100))  # its blocks wait in the socket, and all later ones in the mount
+        text = replace_conf(here)
+        holder.kill()
+    assert carried(holder) > len(text)
+    assert (other.view(here) / "conf").read_text() == "old"
+    holder.start()
+    assert (other.view(here) / "conf").read_text() == text
+
+
+def test_a_commit_that_another_has_overtaken_replaces_no_file(holder, other, here):
+    (here / "tmp").touch()
+    fsync(here)
+    with opened(here / "tmp") as fd:
+        os.write(fd, b"mine and more")
+        os.close(os.dup(fd))
+        (here / "tmp").rename(here / "conf")
+        with stopped(holder.process.pid):
+            (other.view(here) / "tmp").write_text("theirs")
+        with refused(errno.EIO):
+            fsync(here)
+        assert os.pread(fd, 100, 0) == b"theirs"
+        with refused(errno.EIO):
+            os.fsync(fd)
+    assert [(other.view(here) / name).read_text() for name in ("tmp", "conf")] == ["theirs", "old"]
+
+
+def test_appends_are_not_queued(holder, other, here):
+    with (here / "conf").open("a") as file:
+        file.write("er")
+    assert (other.view(here) / "conf").read_text() == "older"
+
+
+def test_nothing_is_queued_under_a_lock(holder, other, here):
+    with opened(here / "conf") as fd:
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        (here / "guarded").write_text("new")
+        assert (other.view(here) / "guarded").read_text() == "new"
+    (here / "free").write_text("new")
+    assert carried(holder)
+
+
+def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site, other):
+    mount = site.mount(lingers=True)
+    path = mount.delegated() / "unpacked"
+    with path.open("wb", 0) as file:
+        file.write(b"text")
+        with without_blocks(site):
+            os.utime(file.fileno(), (5, 6))
+            os.fchmod(file.fileno(), 0o640)
+        assert carried(mount)
+    found = other.view(path).stat()
+    assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)

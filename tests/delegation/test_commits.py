@@ -1,0 +1,153 @@
+"""Gathered commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
+
+import errno
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from qunfs.delegation.holder import Mode
+from qunfs.nfs.calls import changes_of, parse_answer, query_call
+from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import BytesLost
+from qunfs.protocol.model.packing import pack
+from qunfs.vfs import outbox
+from tests.contents.conftest import Blocks
+from tests.delegation.calls import DIR, FILE, NEW, USER, chmod, commit, create, link, lookup, rename, stat
+from tests.delegation.stage import Actor, Stage
+
+DAY_S = 86400
+
+
+@pytest.fixture
+def holder(stage: Stage) -> Actor:
+    holder = stage.holder(Mode.ASYNC)
+    holder.do(create(DIR, b"tmp"))
+    holder.flush()
+    return holder
+
+
+@pytest.fixture
+def blocks() -> Blocks:
+    return Blocks()
+
+
+@pytest.fixture
+def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
+    """Runs an outbox for a moment."""
+    monkeypatch.setattr(outbox, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
+
+    async def run(actor: Actor) -> None:
+        client = SimpleNamespace(holder=actor.client, wake=actor.go_on)
+        await outbox.Outbox(client, blocks, lambda: 1e12, lambda: DAY_S).run(trio.move_on_after(0.1), 0)
+
+    return run
+
+
+def root_of(block: bytes) -> bytes:
+    return b"\0" + block.ljust(32) if block else b""
+
+
+def writing(actor: Actor, obj: int, new: bytes, old: bytes = b""):
+    changes = changes_of(sattr3(size=len(new), wrote=bool(new)))
+    argument = (changes, None, root_of(old), len(old), root_of(new), actor.harness.clock.wall_ns(0))
+    return replace(commit(obj), argument=pack(argument))
+
+
+def gather(actor: Actor, obj: int, new: bytes, old: bytes = b"") -> None:
+    assert parse_answer(actor.client.gather_here(writing(actor, obj, new, old), actor.now(), {new.ljust(32): new})).ok
+    actor.go_on()
+
+
+def root_at(stage: Stage, obj: int) -> bytes:
+    return stage.other.do(query_call(USER, "attr.contents", obj)).result
+
+
+async def test_a_commit_and_all_behind_it_wait_for_its_blocks(stage, holder, blocks, store) -> None:
+    holder.do(chmod(FILE, 0o600))
+    gather(holder, NEW, b"one")
+    gather(holder, NEW, b"two", b"one")
+    holder.do(rename(DIR, b"tmp", NEW, b"file", FILE))
+    stage.wait(1)
+    assert (stage.other.mode_of(FILE), root_at(stage, NEW)) == (0o600, b"")
+    await store(holder)
+    holder.flush()
+    assert sorted(blocks.kept.values()) == [b"one", b"two"]
+    assert root_at(stage, NEW) == root_of(b"two")
+    assert holder.lease
+    assert not holder.client.backlog.carried
+
+
+@pytest.mark.parametrize("how", ["killed", "cut off"])
+@pytest.mark.parametrize("is_sent", [False, True])
+async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, store, how, is_sent) -> None:
+    gather(holder, NEW, b"one")
+    await store(holder)
+    send, holder.send = holder.send, lambda *_: None
+    stage.wait(0.05 if is_sent else 0)
+    holder.is_stopped = True
+    stage.clock.now += 2 * 3600  # less than replicas object to
+    blocks.kept.clear()
+    if how == "killed":
+        holder = holder.restart()
+    else:
+        holder.send, holder.is_stopped = send, False
+        holder.client.tick(holder.now())
+        holder.go_on()
+    stage.wait(30)
+    assert root_at(stage, NEW) == b""
+    await store(holder)
+    assert holder.flush().error is None
+    assert (root_at(stage, NEW), list(blocks.kept.values()), holder.log) == (root_of(b"one"), [b"one"], [])
+
+
+async def test_a_commit_that_has_arrived_is_not_repeated(stage, holder, blocks, store) -> None:
+    gather(holder, NEW, b"one")
+    await store(holder)
+    holder.receive = lambda *_: None
+    stage.wait(0.05)
+    successor = holder.restart()
+    assert stage.other.do(writing(stage.other, NEW, b"", b"one")).ok
+    await store(successor)
+    successor.flush()
+    assert (root_at(stage, NEW), successor.log) == (b"", [])
+
+
+@pytest.mark.parametrize("is_gathered", [True, False])
+async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, blocks, store, is_gathered) -> None:
+    lost, put = [], blocks.put
+    holder.client.sender.on_lost_writes, holder.client.has_lost_writes = lost.append, lost.__contains__
+
+    async def choosy(some: dict) -> None:
+        if b"bad" in some.values():
+            raise OSError(errno.EIO, "a disk fails")
+        await put(some)
+
+    blocks.put = choosy
+    gather(holder, NEW, b"bad")
+    gather(holder, FILE, b"good")
+    naming = holder.begin(rename(DIR, b"tmp", NEW, b"file", FILE) if is_gathered else link(NEW, ROOT, b"file"))
+    await store(holder)
+    holder.flush()
+    assert is_gathered or isinstance(holder.end(naming).error, BytesLost)
+    assert not stage.other.do(lookup(ROOT, b"file")).ok
+    assert (lost, root_at(stage, NEW), root_at(stage, FILE)) == ([NEW], b"", root_of(b"good"))
+
+
+@pytest.mark.parametrize(
+    ("mine", "theirs", "left"),
+    [(b"mine", None, b"mine"), (b"mine", b"theirs", b"theirs"), (b"", None, b"old"), (b"", b"old", b"old")],
+    ids=["write after chmod", "write after write", "truncation after chmod", "truncation after an equal write"],
+)
+async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, left) -> None:
+    assert holder.do(writing(holder, FILE, b"old")).ok
+    gather(holder, FILE, mine, b"old")
+    holder.is_stopped = True
+    assert stage.other.do(chmod(FILE, 0o600) if theirs is None else writing(stage.other, FILE, theirs, b"old")).ok
+    successor = holder.restart()
+    await store(successor)
+    successor.flush()
+    assert (root_at(stage, FILE), successor.client.sender.refused) == (root_of(left), left != mine)
+    assert stage.other.do(stat(FILE)).attributes(FILE).mode == (0o600 if theirs is None else 0o777)
