@@ -62,6 +62,14 @@ def _ignore_interruptions() -> None:
 
 
 @dataclass(frozen=True, slots=True)
+class Guest:
+    """Who a benchmark is in a cluster that is not its own, and the directory of the tree that it keeps to."""
+
+    client: str
+    subdir: str
+
+
+@dataclass(frozen=True, slots=True)
 class System:
     """A running system; ``scratch`` is a directory of its own on the file system that holds everything else too."""
 
@@ -70,6 +78,19 @@ class System:
     mountpoint: Path
     scratch: Path
     durability: str
+    delay_ms: float = 0
+    """How late its servers answer clients."""
+    guest: Guest | None = None
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether it was made for the benchmark, which may do with it what it likes."""
+        return self.guest is None
+
+    @property
+    def clients(self) -> list[str]:
+        """Those that the benchmark may act as."""
+        return [self.guest.client] if self.guest else [client.name for client in self.cluster.clients]
 
     @property
     def arguments(self) -> list[str]:
@@ -78,7 +99,17 @@ class System:
 
     def launch(self, server: int, *, module: str = processes.SERVE, arguments: tuple[str, ...] = ()) -> int:
         """Start a replica that was stopped or killed, or another module in its place; its process number."""
-        return processes.start(self.cluster, server, [*self.arguments, *arguments], module)
+        return processes.start(self.cluster, server, [*self.arguments, *arguments], self.as_server(module))
+
+    def as_server(self, module: str) -> str:
+        """What runs a module with the system's delay."""
+        return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
+
+    def mount_pids(self) -> list[int]:
+        """The processes of its mounts."""
+        own = self.directory.resolve()
+        running = mounts.records(self.cluster)
+        return [one.pid for one in running if self.is_temporary or Path(one.mountpoint).is_relative_to(own)]
 
     def statistics(self) -> dict[str, float]:
         """The mount's counters, at most a second or two old."""
@@ -134,6 +165,8 @@ def temporary_replicas(
     amend: Callable[[Cluster], Cluster] = _as_it_is,
     contents: str = "local",
     times: Times = DEFAULT_TIMES,
+    t: int | None = None,
+    delay_ms: float = 0,
 ) -> Iterator[System]:
     """The same without a mount; ``module`` runs each replica, with ``arguments`` besides the durability.
 
@@ -144,11 +177,11 @@ def temporary_replicas(
         mountpoint.mkdir()
         scratch.mkdir()
         on_step("making keys and certificates")
-        made = amend(cluster.create(directory / "cluster", b=b, clients=clients, contents=contents, times=times))
+        made = amend(cluster.create(directory / "cluster", b=b, t=t, clients=clients, contents=contents, times=times))
         on_step(f"starting the replicas, {made.n} of them")
-        system = System(directory, made, mountpoint, scratch, durability)
-        processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=module)
-        if made.replicates_contents and module == processes.SERVE:
+        system = System(directory, made, mountpoint, scratch, durability, delay_ms)
+        processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
+        if made.replicates_contents:
             from qunfs.block_server.supervisor import require_running
 
             require_running(made, range(made.n))
@@ -173,9 +206,17 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
         tear_down(directory)
 
 
+def scratch_name() -> str:
+    """For a directory among other people's files."""
+    return f"qunfs-bench-{secrets.token_hex(6)}"
+
+
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a system whose replicas run.  Raises LocalError with the reason when that fails."""
     words = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
+    if guest := system.guest:  # the client's own folder may hold its files, and updates that it has yet to send
+        folder = system.directory / "contents"
+        words += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
     run_command(system, "mount", str(system.mountpoint), *words)
 
 
@@ -197,7 +238,7 @@ def remount(system: System, options: str) -> None:
 
 
 @contextlib.contextmanager
-def _uninterrupted() -> Iterator[None]:
+def uninterrupted() -> Iterator[None]:
     """Signals that want the block to end are ignored in it."""
     before = {number: signal.signal(number, signal.SIG_IGN) for number in INTERRUPTIONS}
     try:
@@ -209,7 +250,14 @@ def _uninterrupted() -> Iterator[None]:
 
 def tear_down(directory: Path) -> None:
     """End every process and mount that belongs to a temporary system and remove its directory; again does no harm."""
-    with _uninterrupted():
+    with uninterrupted():
+        stop_all(directory)
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def stop_all(directory: Path) -> None:
+    """The same, but the directory stays."""
+    with uninterrupted():
         _signal_all(directory, signal.SIGKILL, program="postmark")
         for mountpoint in mounts.mounted_below(directory):
             try:
@@ -223,12 +271,11 @@ def tear_down(directory: Path) -> None:
             mounts.detach(mountpoint, lazy=True)
         if left:
             raise LocalError(f"processes {left} could not be stopped; their files are in {directory}")
-        shutil.rmtree(directory, ignore_errors=True)
 
 
 def kill_all(directory: Path) -> None:
     """End every process that belongs to a directory at once, stopped ones too; again does no harm."""
-    with _uninterrupted():
+    with uninterrupted():
         for _ in range(2):  # one that is just being started shows no command line yet
             processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
             time.sleep(processes.POLL_SECONDS)

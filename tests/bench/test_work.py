@@ -1,8 +1,11 @@
+import shutil
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import tree
 from qunfs.bench.workloads.work.steps import Job, steps_for
 from qunfs.bench.workloads.work.turns import set_shares
@@ -46,3 +49,32 @@ def test_a_missing_program_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(LocalError, match="tar is missing; install the package tar"):
         Job(tmp_path, ["untar"], 10, 1)
+
+
+def test_a_mount_is_compared_with_rivals_and_with_those_that_differ_in_one_thing() -> None:
+    ours = [
+        {"b": 1, "variant": "a", "contents": kind, "delay_ms": ms} for kind in ("local", "replicated") for ms in (2, 9)
+    ]
+    runs: list[dict[str, Any]] = [{"ops_per_s": rate} for rate in (40, 20, 10, 2, 5)]
+    set_shares([*ours, {"b": None, "variant": "other", "rival": True}], runs)
+    assert [run.get("share_of_other") for run in runs] == [8, 4, 2, 0.4, None]
+    assert [run.get("share_of_local") for run in runs] == [None, None, 0.25, 0.1, None]
+    assert [run.get("share_of_least_delay") for run in runs] == [None, 0.5, None, 0.2, None]
+
+
+@pytest.mark.skipif(not shutil.which("postmark"), reason="needs postmark")
+def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -> None:
+    job = Job(tmp_path / "source", ["postmark"], 10, 1, (20, 20))
+    (step,) = job.steps
+    job.run(step.before, tmp_path)
+    printed = job.run(step.command, tmp_path)
+    assert {line.split()[1]: int(line.split()[0]) for line in printed} == asdict(postmark_trace.counts(20, 20))
+    job.check_output(step, printed)
+    (tmp_path / "postmark/3").mkdir()  # the name of one of its files
+    with pytest.raises(LocalError, match="postmark"):
+        job.check_output(step, job.run(step.command, tmp_path))
+
+
+def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
+    assert not Job(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
+    assert Job(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results

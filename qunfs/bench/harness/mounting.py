@@ -9,6 +9,7 @@ from typing import Final
 
 from qunfs.bench.harness import passthrough
 from qunfs.bench.harness.runs import Look
+from qunfs.bench.harness.servers import grown
 from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount
 from qunfs.host import mounts
 from qunfs.host.processes import wait_gone
@@ -41,7 +42,7 @@ def traffic(before: Look, after: Look, q: int) -> dict[str, float]:
 
 def _grown(before: Look, after: Look, name: str) -> float:
     pairs = zip(before.servers, after.servers, strict=True)
-    return float(sum(late.counters.get(name, 0) - early.counters.get(name, 0) for early, late in pairs))
+    return sum(grown(early, late, name) for early, late in pairs)
 
 
 def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> dict[str, str]:
@@ -53,7 +54,7 @@ def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> d
 def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
     """A new mount for the block; its processes.  After an error it is left to the end of the system."""
     mount(system, options)
-    yield [one.pid for one in mounts.records(system.cluster)]
+    yield system.mount_pids()
     mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
 
 

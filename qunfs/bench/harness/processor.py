@@ -39,6 +39,15 @@ def children_cpu_s(pid: int) -> float:
     return 0.0
 
 
+def children(pid: int) -> list[int]:
+    """The processes that a process has started; none when it is gone."""
+    found: list[int] = []
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            found += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
+    return found
+
+
 def rss_bytes(pid: int) -> int:
     """Resident memory of a process; 0 when it is gone."""
     with contextlib.suppress(OSError, ValueError, IndexError):

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.admin.asking import answers_of
+from qunfs.admin import asking
 from qunfs.bench.harness.closed_loop import expected_error
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.system import System
@@ -48,6 +48,8 @@ class Replicas:
 
     def ask(self) -> list[dict[str, Any] | None]:
         """What each counts; None for one that does not answer in time."""
+        if not self._system.is_temporary:  # one may be down, and is not waited for at each look
+            return trio.from_thread.run(asking.ask_all, self._core, trio_token=self._token)
         return trio.from_thread.run(ask_all, self._core, self.n, self.answer_seconds_max, trio_token=self._token)
 
     def query(self, call: Call) -> Answer:
@@ -67,7 +69,7 @@ class Replicas:
 
 async def ask_all(core: QuClient, n: int, seconds_max: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
     """What each replica says of itself; None for one that does not answer in time."""
-    return await answers_of(core, range(n), seconds_max)
+    return await asking.answers_of(core, range(n), seconds_max)
 
 
 @contextlib.contextmanager
@@ -82,7 +84,7 @@ def observed(system: System, opened: Opened | None = None) -> Iterator[Replicas]
     ended: list[trio.Event] = []
 
     async def observe() -> None:
-        async with opened or open_client(system.cluster, None, REGISTRY) as core:
+        async with opened or open_client(system.cluster, system.clients[0], REGISTRY) as core:
             made.append(Replicas(system, core, trio.lowlevel.current_trio_token()))
             ended.append(trio.Event())
             started.set()
@@ -118,6 +120,9 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
         "operation": "",
         "variant": "normal",
         **levels,
+        "contents": "replicated" if system.cluster.replicates_contents else "local",
+        "delay_ms": system.delay_ms,
+        "cluster": None if system.is_temporary else str(system.cluster.directory),
         **more,
         "durability": system.durability,
     }

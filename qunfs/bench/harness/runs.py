@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from qunfs.bench.harness.clients import Clients, Progress, Together
 from qunfs.bench.harness.document import FOREIGN_MAX, Figures, per, significant
 from qunfs.bench.harness.latencies import summary
-from qunfs.bench.harness.processor import Moment, foreign, moment
+from qunfs.bench.harness.processor import Moment, children, foreign, moment
 from qunfs.bench.harness.servers import Counters, ServerMoment, Work, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
@@ -64,7 +64,8 @@ def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[
 
     ``others``: processes besides the servers and this one that belong to the measurement.
     """
-    return Look(moment([*pids, *others]), look_at(pids, told))
+    block_servers = [child for pid in pids for child in children(pid)]
+    return Look(moment([*pids, *block_servers, *others]), look_at(pids, told))
 
 
 class Window:
@@ -119,11 +120,11 @@ class Window:
         }
 
 
-def _memory(work: Work, client_mb: float) -> dict[str, float]:
+def _memory(work: Work, client_mb: float) -> dict[str, float | None]:
     ordered = sorted(work.rss_mb)
     return {
-        "server_median": significant(ordered[len(ordered) // 2]) if ordered else 0,
-        "server_max": significant(ordered[-1]) if ordered else 0,
+        "server_median": significant(ordered[len(ordered) // 2]) or None if ordered else 0,
+        "server_max": significant(ordered[-1]) or None if ordered else 0,
         "client_max": significant(client_mb),
     }
 

@@ -6,7 +6,7 @@ from statistics import median
 from typing import Any, Final
 
 from qunfs.bench.harness.document import Figures, per, significant
-from qunfs.bench.harness.processor import cpu_s, rss_bytes
+from qunfs.bench.harness.processor import children, cpu_s, rss_bytes
 
 Counters = Mapping[str, Any]
 
@@ -24,8 +24,11 @@ class ServerMoment:
 
 
 def look_at(pids: Sequence[int], counters: Sequence[Counters | None]) -> list[ServerMoment]:
-    """All servers now."""
-    return [ServerMoment(cpu_s(pid), rss_bytes(pid), told or {}) for pid, told in zip(pids, counters, strict=True)]
+    """All servers now, each with its block server.  Of one on another machine there is only what it says."""
+    return [
+        ServerMoment(sum(map(cpu_s, [pid, *children(pid)])) if pid else _figure(told, "cpu_s"), rss_bytes(pid), told)
+        for pid, told in zip(pids, (one or {} for one in counters), strict=True)
+    ]
 
 
 class Work:
@@ -33,12 +36,14 @@ class Work:
 
     def __init__(self, before: Sequence[ServerMoment], after: Sequence[ServerMoment]) -> None:
         pairs = list(zip(before, after, strict=True))
-        self.cpu_s = [late.cpu_s - early.cpu_s for early, late in pairs]
-        self.requests = [max(0.0, _grown(early, late, "frames") - 1) for early, late in pairs]
-        self.wire_bytes = sum(_grown(early, late, "wire_bytes") for early, late in pairs)
-        self.fsyncs = sum(_grown(early, late, "fsyncs") for early, late in pairs)
-        self.connections = sum(int(late.counters.get("connections", 0)) for late in after)
-        self.local_connections = sum(int(late.counters.get("local_connections", 0)) for late in after)
+        self.cpu_s = [
+            max(0.0, late.cpu_s - early.cpu_s) if early.cpu_s or early.counters else 0.0 for early, late in pairs
+        ]
+        self.requests = [max(0.0, grown(early, late, "frames") - 1) for early, late in pairs]
+        self.wire_bytes = sum(grown(early, late, "wire_bytes") for early, late in pairs)
+        self.fsyncs = sum(grown(early, late, "fsyncs") for early, late in pairs)
+        self.connections = sum(_figure(late.counters, "connections") for late in after)
+        self.local_connections = sum(_figure(late.counters, "local_connections") for late in after)
         self.rss_mb = [late.rss_bytes / 1e6 for late in after]
 
     def cpu_us_per_request(self) -> dict[str, float]:
@@ -67,5 +72,11 @@ def projected_ops_per_s(n: int, q: int, busiest_us: float, round_trips: float) -
     return significant(n / q / time_s) if time_s > 0 else None
 
 
-def _grown(early: ServerMoment, late: ServerMoment, name: str) -> float:
-    return float(late.counters.get(name, 0)) - float(early.counters.get(name, 0))
+def grown(early: ServerMoment, late: ServerMoment, name: str) -> float:
+    """By how much a counter grew; by nothing if the server did not answer, or has started anew."""
+    return max(0.0, _figure(late.counters, name) - _figure(early.counters, name)) if early.counters else 0.0
+
+
+def _figure(told: Counters, name: str) -> float:
+    value = told.get(name)
+    return float(value) if isinstance(value, int | float) else 0.0

@@ -9,7 +9,9 @@ from qunfs.cli.bench.options import (
     ONE_FAULT,
     ONE_TO_PEAK,
     AttemptsOption,
+    ClientOption,
     ClientsOption,
+    ClusterOption,
     CounterOperation,
     FaultsOption,
     JsonOption,
@@ -18,6 +20,7 @@ from qunfs.cli.bench.options import (
     RepeatOption,
     SecondsOption,
     WarmUpOption,
+    refuse_beside_cluster,
 )
 from qunfs.cli.bench.output import COMMON, Column, Figures, View, field, sink, spread
 from qunfs.cli.options import Durability, DurabilityOption
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
 
 
 def counter(
+    context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
     clients: ClientsOption = ONE_TO_PEAK,
     seconds: SecondsOption = 5.0,
@@ -55,13 +59,16 @@ def counter(
     pbft: Annotated[
         bool, typer.Option("--pbft", help="Take turns with the PBFT baseline under the same load.")
     ] = False,
+    cluster: ClusterOption = None,
+    client: ClientOption = None,
 ) -> None:
     """Increment counters as fast as it goes.
 
     Clients are closed loops, each on a counter of its own.  With several numbers of clients the best one of each
     level of faults is its peak.  All servers and clients share this machine's processors: beside what is measured
     there is a projection of what servers would do with a machine each.  With --counters the loops are divided evenly
-    among that many counters, whose values are checked after each run.
+    among that many counters, whose values are checked after each run.  With --cluster it takes counters that
+    are zero, and sets them back to zero.
 
     \b
     Example:
@@ -69,6 +76,7 @@ def counter(
       qunfs bench counter --faults 1 --clients 1 --seconds 5 --json -
       qunfs bench counter --faults 1-5 --clients 64 --processes 1 --counters 8 --pbft
       qunfs bench counter --details --faults 1,3,5 --json details.json
+      qunfs bench counter --cluster c
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
@@ -78,6 +86,7 @@ def counter(
     from qunfs.bench.workloads.counters import ablation
     from qunfs.bench.workloads.counters.counter import Load, tell_of
 
+    refuse_beside_cluster(context, ["details", "pbft"])
     if details and operation is not CounterOperation.INCREMENT:
         raise typer.BadParameter("--details is about increments: leave out --operation")
     if details and (counters or pbft):
@@ -105,7 +114,7 @@ def counter(
                     lambda one: view.done(f"{one['variant']}: {tell_of(one)}"),
                 )
             else:
-                records += _level(b, loads, pbft, durability, timing, place, view)
+                records += _level(b, loads, pbft, durability, timing, place, view, cluster, client)
         columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
         if pbft:
             columns = BESIDE_PBFT
@@ -120,17 +129,22 @@ def _level(
     timing: "Timing",
     place: PlaceOption,
     view: "View",
+    cluster: ClusterOption,
+    client: ClientOption,
 ) -> list[dict[str, Any]]:
     """The records of one level of faults."""
     from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
+    from qunfs.bench.harness.existing import existing_system
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
 
     turns = []
     with (
-        temporary_replicas(b, durability.value, place, view.of(b), clients=16) as system,
+        temporary_replicas(b, durability.value, place, view.of(b), clients=16)
+        if cluster is None
+        else existing_system(cluster, client, place, view.step, to_mount=False) as system,
         observed(system) as servers,
         temporary_group(b, durability.value, place, view.of(b)) if pbft else nullcontext() as group,
     ):

@@ -65,6 +65,22 @@ def chosen(text: str | None, known: Sequence[str], kind: str) -> Sequence[str]:
     return names
 
 
+def given_of(context: typer.Context, names: Sequence[str]) -> list[str]:
+    """The flags of those parameters that the command line has."""
+    flags = {option.name: option.opts[0] for option in context.command.params}
+    sources = {name: context.get_parameter_source(name) for name in names if name in flags}
+    return [flags[name] for name, source in sources.items() if source is not None and source.name != "DEFAULT"]
+
+
+def refuse_beside_cluster(context: typer.Context, names: Sequence[str] = ()) -> None:
+    """With --cluster, what describes a temporary one is a mistake, as are ``names``.  Raises typer.BadParameter."""
+    if given_of(context, ["cluster"]):
+        for flag in given_of(context, ["faults", "durability", "contents", "delay", *names]):
+            raise typer.BadParameter(f"--cluster measures that cluster as it is: leave out {flag}")
+    elif given_of(context, ["client"]):
+        raise typer.BadParameter("--client names a client of --cluster: give that too")
+
+
 ONE_AND_MANY: Final = Numbers([1, 16])
 ONE_FAULT: Final = Numbers([1])
 ONE_TO_PEAK: Final = Numbers([1, 4, 16])
@@ -104,6 +120,14 @@ TimeoutOption = Annotated[
 ]
 PlaceOption = Annotated[
     Path | None, typer.Option("--in", metavar="PATH", help="Where the temporary cluster goes; /tmp by default.")
+]
+ClusterOption = Annotated[
+    Path | None,
+    typer.Option("--cluster", metavar="DIR", help="Measure this running cluster instead of a temporary one."),
+]
+ClientOption = Annotated[
+    str | None,
+    typer.Option("--client", metavar="NAME", help="Its client to act as; by default the first here that is free."),
 ]
 JsonOption = Annotated[
     str | None, typer.Option("--json", metavar="FILE", help="Write the result as JSON; - is standard output.")

@@ -5,10 +5,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.bench import places
 from qunfs.cli.bench.options import (
     ONE_FAULT,
     AlsoOption,
     AttemptsOption,
+    ClientOption,
+    ClusterOption,
     FaultsOption,
     FilesOption,
     JsonOption,
@@ -16,19 +19,22 @@ from qunfs.cli.bench.options import (
     PlotOption,
     RepeatOption,
     TimeoutOption,
+    given_of,
+    refuse_beside_cluster,
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.bench.harness.places import Place
     from qunfs.bench.workloads.postmark.postmark import Progress
 
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
 TIMEOUT_S: Final = 1.0
-ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", "floor", "timeout", "nocto", "also", "place", "plot_to")
-ONLY_WITH_A_MOUNT: Final = ("floor", "timeout", "nocto", "also")
+ONLY_WITH_A_MOUNT: Final = ("floor", "timeout", "nocto", "also", "contents", "delay", "rival", "cluster")
+ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUNT, "place", "plot_to")
 
 
 def postmark(
@@ -60,6 +66,11 @@ def postmark(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
     also: AlsoOption = None,
+    contents: places.ContentsOption = None,
+    delay: places.DelayOption = None,
+    rival: places.RivalOption = None,
+    cluster: ClusterOption = None,
+    client: ClientOption = None,
 ) -> None:
     """Run PostMark.
 
@@ -72,17 +83,20 @@ def postmark(
       qunfs bench postmark --faults 1 --floor --timeout 60
       qunfs bench postmark --faults 0-5 --direct --json direct.json --plot plots
       qunfs bench postmark --directory /tmp
+      qunfs bench postmark --cluster c --rival nfs=/mnt/nfs --files 500 --transactions 2000
 
     Exit codes: 0 measured and the counts are right, 1 failed or counts are wrong, 2 wrong usage, 130 interrupted.
     """
     _refuse_contradictions(context, plain, direct)
+    refuse_beside_cluster(context)
+    clusters, others = places.Clusters([durability], contents, delay, cluster, client, place), places.rivals_of(rival)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
     from qunfs.bench.harness.document import document
     from qunfs.bench.system import interruptible
 
     given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, View() as view, places.rivals(others) as rivals:
         if plain is not None:
             records = [_in_directory(plain, view, given)]
         else:
@@ -92,24 +106,18 @@ def postmark(
                     records.append(_direct(b, durability, place, view, given))
                 else:
                     beside = floor and b == faults[0]
-                    records += _through_fuse(b, durability, place, view, given, timeout, nocto, beside, also or [])
-        out.finish(document("postmark", records), COLUMNS, view, plot_to)
+                    records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
+        out.finish(document("postmark", records), (*COLUMNS, *places.share_columns(records)), view, plot_to)
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
     """An option that would have no effect is a mistake.  Raises typer.BadParameter."""
-
-    def is_given(name: str) -> bool:
-        source = context.get_parameter_source(name)
-        return source is not None and source.name != "DEFAULT"
-
-    names = {option.name: option.opts[0] for option in context.command.params}
     if plain is not None:
-        for name in filter(is_given, ONLY_WITH_REPLICAS):
-            raise typer.BadParameter(f"--directory uses no replicas and no mount: leave out {names[name]}")
+        for flag in given_of(context, ONLY_WITH_REPLICAS):
+            raise typer.BadParameter(f"--directory uses no replicas and no mount: leave out {flag}")
     if direct:
-        for name in filter(is_given, ONLY_WITH_A_MOUNT):
-            raise typer.BadParameter(f"--direct uses no mount: leave out {names[name]}")
+        for flag in given_of(context, ONLY_WITH_A_MOUNT):
+            raise typer.BadParameter(f"--direct uses no mount: leave out {flag}")
 
 
 def _direct(b: int, durability: Durability, place: Path | None, view: View, given: dict[str, Any]) -> dict[str, Any]:
@@ -125,8 +133,8 @@ def _direct(b: int, durability: Durability, place: Path | None, view: View, give
 
 def _through_fuse(
     b: int,
-    durability: Durability,
-    place: Path | None,
+    clusters: places.Clusters,
+    rivals: "list[Place]",
     view: View,
     given: dict[str, Any],
     timeout: float,
@@ -134,35 +142,26 @@ def _through_fuse(
     floor: bool,
     also: list[str],
 ) -> list[dict[str, Any]]:
-    """The records through FUSE, and with ``floor`` those of the passthrough and the directory.
+    """The records through FUSE and of rivals, and with ``floor`` those of the passthrough and the directory.
 
     The passthrough believes attributes at an open as long as the kernel does, which is what ``nocto`` means: beside
     it both kinds of mount are measured, unless ``also`` names other options.
     """
-    from qunfs.bench.harness import mounting
-    from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.system import remount, temporary_system
-    from qunfs.bench.workloads.postmark import mounted
+    from qunfs.bench.harness.mounting import variants_of
+    from qunfs.bench.harness.places import yardsticks
+    from qunfs.bench.system import temporary_directory
     from qunfs.bench.workloads.postmark.postmark_floor import NOCTO, in_turns
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout}"
-    without = f"{options},nocto"
-    with (
-        temporary_system(b, durability.value, place, view.of(b), without if nocto else options) as system,
-        observed(system) as servers,
-    ):
-        if floor:
-            for more in also:  # so that a misspelt one costs no run
-                remount(system, more)
-            if nocto:
-                variants = mounting.variants_of(also, without, NOCTO)
-            else:
-                variants = mounting.variants_of(also or ["nocto"], options)
-            records = in_turns(system, servers, variants, timeout, step=view.step, **given)
-        else:
-            view.step(f"b={b}: PostMark on the mount")
-            records = [mounted.on_mount(system, servers, variant=NOCTO if nocto else "fuse", **given)]
+    if nocto:
+        variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
+    else:
+        variants = variants_of(also or ["nocto"] if floor else (), options)
+    with temporary_directory(clusters.place) as own, places.mounts(clusters, b, variants, view) as ours:
+        (scratch := own / "scratch").mkdir()
+        beside = yardsticks(scratch, timeout) if floor else []
+        records = in_turns(ours + beside + rivals, scratch, step=view.step, **given)
     for one in records:
         one["kernel_timeout_s"] = timeout
     return records
@@ -189,7 +188,9 @@ def show(view: View, progress: "Progress") -> None:
 
 
 def _where(one: Figures) -> str:
-    return str(one["variant"]) if one["b"] is None else f"b={one['b']}, {one['variant']}"
+    from qunfs.bench.harness.places import conditions_of
+
+    return str(one["variant"]) if one["b"] is None else f"b={one['b']}{conditions_of(one)}, {one['variant']}"
 
 
 def _phases(one: Figures) -> str:

@@ -1,27 +1,35 @@
 """``qunfs bench work``: tar, find, git, make, rsync and rm, beside a passthrough."""
 
-from contextlib import ExitStack
 from typing import Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.bench import places
 from qunfs.cli.bench.options import (
+    FILES_MAX,
     ONE_FAULT,
     AlsoOption,
     AttemptsOption,
+    ClientOption,
+    ClusterOption,
     FaultsOption,
+    FilesOption,
     JsonOption,
     PlaceOption,
     PlotOption,
     RepeatOption,
     TimeoutOption,
     chosen,
+    given_of,
+    refuse_beside_cluster,
 )
 from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.bench.places import OF_ASYNC as OF_ASYNC
 from qunfs.cli.options import Durability
 
 
 def work(
+    context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
     durability: Annotated[
         list[Durability] | None, typer.Option(help="Of the replicas, async by default; give it twice to compare both.")
@@ -38,50 +46,58 @@ def work(
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
+    files: FilesOption = 1000,
+    transactions: Annotated[int, typer.Option(min=10, max=FILES_MAX, metavar="N", help="Of PostMark.")] = 3000,
+    contents: places.ContentsOption = None,
+    delay: places.DelayOption = None,
+    rival: places.RivalOption = None,
+    cluster: ClusterOption = None,
+    client: ClientOption = None,
 ) -> None:
     """Run everyday programs on a tree of files.
 
     The steps are untar, find, md5sum, git-commit, git-clone, git-status, make, rsync, rsync-again, rm and cold-read,
     which follows a remount and stays out of the mean.  They run on a mount, on a plain pyfuse3 passthrough and on the
     directory beneath, in turns.  Each ends with an fsync of the top directory, and its result is checked.
-    Two more run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten.
+    More run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten; rm-all
+    removes the tree with what git-commit has added; postmark is a whole run of PostMark.
 
     \b
     Example:
       qunfs bench work --also nocto --repeat 5 --json work.json --plot plots
       qunfs bench work --steps untar --durability async --durability sync
+      qunfs bench work --steps untar --also writeback --delay 0 --delay 10
+      qunfs bench work --steps untar,git-commit,rm-all,postmark --cluster c --rival nfs=/mnt/nfs
 
     Exit codes: 0 measured and the results are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.harness.document import document
-    from qunfs.bench.harness.mounting import try_options, variants_of
-    from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.system import interruptible, temporary_directory, temporary_replicas
-    from qunfs.bench.workloads.work import turns
-    from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job
-    from qunfs.host.fuse_checks import require_fuse
+    from qunfs.bench.harness.mounting import variants_of
+    from qunfs.bench.harness.places import name_of, yardsticks
+    from qunfs.bench.system import interruptible, temporary_directory
+    from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
+    from qunfs.bench.workloads.work.turns import in_turns
 
     names = chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step") if steps else NAMES
+    if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
+        raise typer.BadParameter(f"rm-all leaves nothing for {cold[0]}: leave out one of them")
+    if "postmark" not in names and (flags := given_of(context, ["files", "transactions"])):
+        raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
+    refuse_beside_cluster(context)
+    clusters, others = places.Clusters(durability, contents, delay, cluster, client, place), places.rivals_of(rival)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
-    require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
-        with temporary_directory(place) as scratch:
+        with places.rivals(others) as rivals, temporary_directory(place) as scratch:
             view.step("generating the tree and the expected results")
-            job = Job(scratch / "source", names, entries, seed)
-            yardsticks = turns.yardsticks(scratch, timeout)
+            job = Job(scratch / "source", names, entries, seed, (files, transactions))
+            beside = yardsticks(scratch, timeout) + rivals
             for b in faults:
-                with ExitStack() as stack:
-                    places = []
-                    for kind in dict.fromkeys(durability or [Durability.ASYNC]):
-                        system = stack.enter_context(temporary_replicas(b, kind.value, place, view.of(b)))
-                        places += turns.mounts_of(system, stack.enter_context(observed(system)), variants)
-                    try_options(system, also or ())
-                    records += turns.in_turns(job, places + yardsticks, repeat, attempts, view.step, view.progress)
+                with places.mounts(clusters, b, variants, view) as ours:
+                    records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
-        rows = [{**row, "where": turns.name_of(one)} for one in records for row in _rows(one)]
-        columns = (*COLUMNS, OF_ASYNC) if any("share_of_async" in one for one in records) else COLUMNS
-        out.finish(document("work", records), columns, view, plot_to, rows)
+        rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
+        out.finish(document("work", records), (*COLUMNS, *places.share_columns(records)), view, plot_to, rows)
 
 
 def _rows(one: Figures) -> list[Figures]:
@@ -100,4 +116,3 @@ COLUMNS: Final = (
     ("of passthrough", field("share_of_passthrough", digits=2)),
     ("of directory", field("share_of_directory", digits=3)),
 )
-OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))

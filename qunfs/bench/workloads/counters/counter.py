@@ -1,7 +1,8 @@
 """The counter benchmark: closed loops on counters of their own or shared ones (paper section 4.2, Figure 4)."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
 from typing import Final
 
 import msgpack
@@ -12,6 +13,7 @@ from qunfs.bench.harness.replicas import Replicas, configuration
 from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task, fetch_of
+from qunfs.bench.workloads.counters.scratch import scratch_counters
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
@@ -36,6 +38,8 @@ class Load:
     """What each client process runs."""
     shared: int = 0
     """How many counters the loops share; 0: each has its own."""
+    first: int = FIRST_COUNTER
+    """Its counters come after this one."""
 
     def deal(self, counters: Sequence[int]) -> list[int]:
         """The counter of each loop.  Neighbours share one, and they run in different processes if there are several."""
@@ -54,7 +58,7 @@ class Load:
 
 def counters_of(load: Load, n: int) -> list[int]:
     """The first counter of each loop; their preferred quorums are spread over the servers as evenly as it goes."""
-    first, apart = (FIRST_COUNTER // n + 1) * n, (load.spread // n + 2) * n
+    first, apart = (load.first // n + 1) * n, (load.spread // n + 2) * n
     return load.deal([first + i * apart + i * n // load.counter_count % n for i in range(load.counter_count)])
 
 
@@ -80,7 +84,7 @@ def checked(
 def tasks_of(system: System, load: Load) -> list[Task]:
     """What each client process is told."""
     counters = counters_of(load, system.cluster.n)
-    names = [client.name for client in system.cluster.clients]
+    names = system.clients
     shares = [tuple(counters[first :: load.process_count]) for first in range(load.process_count)]
     return [
         Task(
@@ -91,6 +95,17 @@ def tasks_of(system: System, load: Load) -> list[Task]:
     ]  # fmt: skip
 
 
+@contextlib.contextmanager
+def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
+    """The load on counters that it may use.  Raises LocalError."""
+    if system.is_temporary:
+        yield load
+        return
+    assert isinstance(servers, Replicas), "only those can be asked for values"
+    with scratch_counters(servers, lambda first: counters_of(replace(load, first=first), servers.n)) as first:
+        yield replace(load, first=first)
+
+
 def measure(
     system: System, servers: Servers, load: Load, timing: Timing, tell: Tell, tasks: Sequence[Figures] = ()
 ) -> Figures:
@@ -99,9 +114,11 @@ def measure(
     ``tasks``: what the client processes are told, where the load's module is not the counters'.
     """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
-    tasks, counters = tasks or [asdict(task) for task in tasks_of(system, load)], counters_of(load, system.cluster.n)
     tell(f"{what}: starting")
-    with client_processes(load.module, tasks, system.scratch) as clients:
+    with contextlib.ExitStack() as stack:
+        load = stack.enter_context(placed(system, servers, load))
+        tasks, counters = tasks or [asdict(task) for task in tasks_of(system, load)], counters_of(load, servers.n)
+        clients = stack.enter_context(client_processes(load.module, tasks, system.scratch))
 
         def once(number: int) -> Figures:
             on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)

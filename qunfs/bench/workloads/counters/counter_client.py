@@ -67,9 +67,9 @@ async def _prepare(core: QuClient, task: Task) -> None:
             nursery.start_soon(work)
 
 
-def increment_of(counter: int) -> Call:
+def increment_of(counter: int, step: int | None = None) -> Call:
     """The call that increments a counter."""
-    return _call("increment", counter)
+    return _call("increment", counter, step)
 
 
 def fetch_of(counter: int) -> Call:
@@ -77,9 +77,9 @@ def fetch_of(counter: int) -> Call:
     return _call("fetch", counter)
 
 
-def _call(operation: str, counter: int) -> Call:
+def _call(operation: str, counter: int, argument: int | None = None) -> Call:
     credentials = Credentials(os.getuid(), os.getgid())
-    return Call(f"counter.{operation}", ((counter, COUNTER_TYPE),), pack(None), credentials, home=counter)
+    return Call(f"counter.{operation}", ((counter, COUNTER_TYPE),), pack(argument), credentials, home=counter)
 
 
 def loop_of(

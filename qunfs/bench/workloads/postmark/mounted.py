@@ -15,7 +15,6 @@ from qunfs.bench.harness.runs import Look, Servers, Tell, Window, look, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
-from qunfs.host import mounts
 from qunfs.host.processes import arguments_of
 from qunfs.protocol.model.errors import LocalError
 
@@ -76,10 +75,11 @@ def measure(
     tell: Tell,
     servers: Servers | None = None,
     clients: Callable[[], Sequence[int]] = tuple,
+    judge: Callable[[Figures], Figures] = dict,
 ) -> Figures:
     """The record of PostMark in a directory; ``clients`` are the processes that serve it.
 
-    Raises LocalError when PostMark met errors or counted wrong.
+    ``judge`` may amend a run before it is looked at.    Raises LocalError when PostMark met errors or counted wrong.
     """
     files, transactions = size
     expected = postmark_trace.counts(files, transactions)
@@ -89,7 +89,7 @@ def measure(
         meter = _Meter(servers or NoServers(), clients(), watch)
         result = postmark.run(directory, scratch, files, transactions, meter)
         check(result, expected)
-        return {**meter.figures(result), **as_fields(result)}
+        return judge({**meter.figures(result), **as_fields(result)})
 
     runs = repeated(once, repeat, attempts, tell)
     one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)
@@ -99,11 +99,7 @@ def measure(
 def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: Any) -> Figures:
     """The record of a system that is mounted; ``variant`` says how."""
     made = configuration(system, "postmark", variant=variant, clients=1, processes=1)
-
-    def serving() -> list[int]:
-        return [one.pid for one in mounts.records(system.cluster)]
-
-    return measure(made, system.mountpoint, system.scratch, servers=servers, clients=serving, **given)
+    return measure(made, system.mountpoint, system.scratch, servers=servers, clients=system.mount_pids, **given)
 
 
 def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:

@@ -1,56 +1,41 @@
-"""The floor under a mount: PostMark on it, on a plain passthrough and on the directory beneath, in turns (Table 4).
+"""PostMark on mounts, on a plain passthrough, on the directory beneath and on rivals, in turns (Table 4).
 
 A machine that others share changes its speed from minute to minute, so that shares are taken within each turn.
 """
 
 from collections.abc import Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness import mounting
 from qunfs.bench.harness.document import Figures
-from qunfs.bench.harness.rounds import Turn, in_rounds, set_ratio
-from qunfs.bench.harness.runs import Servers, Tell
-from qunfs.bench.system import System, remount
+from qunfs.bench.harness.places import Place, judged, name_of, set_shares
+from qunfs.bench.harness.rounds import in_rounds
+from qunfs.bench.harness.runs import Tell
 from qunfs.bench.workloads.postmark import mounted
 
 NOCTO: Final = "fuse, nocto"
 
 
-def in_turns(
-    system: System,
-    servers: Servers,
-    variants: dict[str, str],
-    timeout_s: float,
-    repeat: int,
-    step: Tell,
-    **given: Any,
-) -> list[Figures]:
-    """The records of a system mounted with each variant's options, of a passthrough and of a directory.
+def in_turns(places: Sequence[Place], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
+    """A record for each place; the first is a mount of ours.
 
     Raises LocalError when PostMark met errors or counted wrong, or something cannot be mounted.
     """
-    below, top = mounting.passthrough_directories(system.scratch)
 
-    def on_mount(variant: str, _round: int) -> list[Figures]:
-        remount(system, variants[variant])
-        return [mounted.on_mount(system, servers, variant=variant, repeat=1, **given)]
+    def turn(place: Place, _round: int) -> list[Figures]:
+        made, each = place.configuration, {**given, "repeat": 1, "judge": partial(judged, place)}
+        with place.mounted() as serving:
+            if made["b"] is None:
+                return [{**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}]
+            return [mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)]
 
-    def on_passthrough(_round: int) -> list[Figures]:
-        with mounting.passed_through(below, top, timeout_s) as pid:
-            return [mounted.on_directory(top, system.scratch, "passthrough", [pid], repeat=1, **given)]
+    def set_ratios(records: Sequence[Figures]) -> None:
+        runs = [one["runs"][0] for one in records]
+        set_shares([place.configuration for place in places], runs)
+        for one, run in zip(records, runs, strict=True):
+            if one["b"] is None:
+                run["share_of_this"] = runs[0][f"share_of_{one['variant']}"]
 
-    turns: list[tuple[str, Turn]] = [
-        *((f"b={system.cluster.b}, {variant}", partial(on_mount, variant)) for variant in variants),
-        ("passthrough", on_passthrough),
-        ("directory", lambda _: [mounted.on_directory(below, system.scratch, "directory", repeat=1, **given)]),
-    ]
-    return in_rounds(repeat, turns, lambda what: step(f"PostMark: {what}"), _set_shares)
-
-
-def _set_shares(records: Sequence[Figures]) -> None:
-    """What each mount does of what the two yardsticks do."""
-    for yardstick in records[-2:]:
-        for one in records[:-2]:
-            set_ratio(f"share_of_{yardstick['variant']}", one["runs"][0], yardstick)
-        yardstick["runs"][0]["share_of_this"] = records[0]["runs"][0][f"share_of_{yardstick['variant']}"]
+    turns = [(name_of(place.configuration), partial(turn, place)) for place in places]
+    return in_rounds(repeat, turns, lambda what: step(f"PostMark: {what}"), set_ratios)

@@ -27,6 +27,8 @@ class Step:
     """The directory whose contents show that it worked, besides what it prints."""
     cold: bool = False
     """Whether it runs after a remount, and so stays out of the mean."""
+    removes: str = ""
+    """The directory that it takes away, with the results of earlier steps in it."""
 
 
 _UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
@@ -63,11 +65,19 @@ if sys.argv[1] == "insert":
 else:
     print(sum(run("select x from t where rowid = ?", (n % {0} + 1,)).fetchall()[0][0] for n in range(10 * {0})))
 """
+_POSTMARK: Final = (
+    'cd postmark && postmark "$SOURCE/postmark.conf" 2>&1 | '
+    "grep -oE '^[[:space:]]*[0-9]+ (created|read|appended|deleted)|Error.*'"
+)
+POSTMARK_SIZE: Final = (1000, 3000)
+"""Files and transactions."""
 ON_REQUEST: Final = (
     Step("sqlite-insert", (), f"{_SQLITE} insert"),
     Step("sqlite-select", (), f"{_SQLITE} select", ("sqlite-insert",)),
+    Step("rm-all", ("rm",), "rm -rf tree && test ! -e tree", ("untar", "git-commit"), removes="tree"),
+    Step("postmark", ("postmark", "grep"), _POSTMARK, before="mkdir postmark"),
 )
-"""Each statement is a transaction."""
+"""Each statement of SQLite is a transaction."""
 
 FILES_PER_TARGET: Final = 8
 
@@ -82,22 +92,40 @@ def steps_for(names: Collection[str]) -> list[Step]:
 class Job:
     """The steps' input in ``source``, and their results in an ordinary directory.  Making one raises LocalError."""
 
-    def __init__(self, source: Path, measured: Collection[str], entries: int, seed: int) -> None:
+    def __init__(
+        self,
+        source: Path,
+        measured: Collection[str],
+        entries: int,
+        seed: int,
+        postmark: tuple[int, int] = POSTMARK_SIZE,
+    ) -> None:
         self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
         self.steps = steps_for(measured)
+        self.size = {"entries": entries, "seed": seed}
+        if "postmark" in measured:
+            self.size["files"], self.size["transactions"] = postmark
         shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])
         try:
             self._make_input()
+            (source / "postmark.conf").write_text("set number {}\nset transactions {}\nrun\nquit\n".format(*postmark))
             model = source / "model"
             model.mkdir()
             self._outputs = {}
             for step in self.steps:
                 self.run(step.before, model)
                 self._outputs[step.name] = self.run(step.command, model)
-            self._results = {step: tree.contents(model / step.result) for step in self.steps if step.result}
+            removed = {step.removes for step in self.steps}
+            left = [step for step in self.steps if step.result and step.result.partition("/")[0] not in removed]
+            self._results = {step: tree.contents(model / step.result) for step in left}
             shutil.rmtree(model)
         except OSError as error:
             raise LocalError(f"{source}: {error.strerror}; choose another place") from error
+
+    @property
+    def leaves_results(self) -> bool:
+        """Whether there are files to check after the last step."""
+        return bool(self._results)
 
     def _make_input(self) -> None:
         files = tree.generate(self.source / "tree", self.entries, self.seed)

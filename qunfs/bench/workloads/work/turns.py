@@ -1,15 +1,13 @@
-"""The steps on each kind of mount, on a passthrough and on the directory beneath, in turns.
+"""The steps on each kind of mount, on a passthrough, on the directory beneath and on rivals, in turns.
 
 Results are read only at the end of a turn and after a remount.  So checking warms no cache for a step, and it sees what
 the replicas have instead of what a mount remembers.
 """
 
-import contextlib
 import os
 import resource
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from statistics import fmean, geometric_mean
@@ -19,75 +17,26 @@ from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.document import (
     FOREIGN_MAX,
     PERCENTILE_FIELDS,
-    WITHOUT_SERVERS,
     Figures,
     medians_of_parts,
     per,
     record,
     significant,
 )
-from qunfs.bench.harness.mounting import (
-    NOT_COUNTED,
-    NoServers,
-    mounted_with,
-    passed_through,
-    passthrough_directories,
-    traffic,
-)
+from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
+from qunfs.bench.harness.places import Place as Place
+from qunfs.bench.harness.places import judged
+from qunfs.bench.harness.places import mounts_of as mounts_of
+from qunfs.bench.harness.places import name_of as name_of
+from qunfs.bench.harness.places import set_shares as set_shares
+from qunfs.bench.harness.places import yardsticks as yardsticks
 from qunfs.bench.harness.processor import cpu_s, rss_bytes
-from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.rounds import in_rounds, set_ratio
+from qunfs.bench.harness.rounds import in_rounds
 from qunfs.bench.harness.runs import Servers, Tell, Window, combined, look, undisturbed
-from qunfs.bench.system import System
 from qunfs.bench.workloads.work.steps import Job, Step
 
-_WHAT: Final = {"operation": "all steps", "clients": 1, "processes": 1}
+_WHAT: Final = {"workload": "work", "operation": "all steps"}
 _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS), "projected_ops_per_s": None}
-
-
-@dataclass(frozen=True, slots=True)
-class Place:
-    """Where work is done."""
-
-    configuration: Figures
-    root: Path
-    servers: Servers
-    mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
-    """Mounts it afresh for a block, which is given the processes that serve it."""
-
-
-def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Place]:
-    """A system that is not mounted, with each variant's options."""
-    return [
-        Place(
-            configuration(system, "work", variant=variant, **_WHAT),
-            system.mountpoint,
-            servers,
-            partial(mounted_with, system, options),
-        )
-        for variant, options in variants.items()
-    ]
-
-
-def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
-    """A passthrough and the directory beneath it."""
-    below, top = passthrough_directories(scratch)
-
-    @contextlib.contextmanager
-    def passthrough() -> Iterator[Sequence[int]]:
-        with passed_through(below, top, timeout_s) as pid:
-            yield [pid]
-
-    made = {"workload": "work", **_WHAT, **WITHOUT_SERVERS}
-    return [
-        Place({**made, "variant": "passthrough"}, top, NoServers(), passthrough),
-        Place({**made, "variant": "directory"}, below, NoServers(), lambda: contextlib.nullcontext(())),
-    ]
-
-
-def name_of(one: Mapping[str, object]) -> str:
-    """Where a record was measured."""
-    return str(one["variant"]) if one["b"] is None else f"b={one['b']} {one['durability']}: {one['variant']}"
 
 
 def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
@@ -95,7 +44,7 @@ def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step
 
     def turn(place: Place, _round: int) -> list[Figures]:
         run = undisturbed(partial(_all_steps, job, place, tell), attempts, tell)
-        return [record(place.configuration, [run], entries=job.entries, seed=job.seed)]
+        return [record(place.configuration | _WHAT, [run], **job.size)]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
@@ -109,27 +58,29 @@ def _all_steps(job: Job, place: Place, tell: Tell) -> Figures:
     top, what = place.root / "work", name_of(place.configuration)
     parts = []
 
-    def run_steps(serving: Sequence[int], *, cold: bool) -> None:
-        for step in job.steps:
-            if step.cold == cold:
+    warm, cold = [step for step in job.steps if not step.cold], [[step] for step in job.steps if step.cold]
+    mounts = [warm, *cold] if cold or not job.leaves_results else [warm, []]
+    for steps in mounts:
+        with place.mounted() as serving:
+            if steps is warm:
+                top.mkdir()
+            for step in steps:
                 tell(f"{what}: {step.name}")
-                part = _measure(job, step, top, place.servers, serving)
                 if step.name in job.measured:
-                    parts.append(part)
-
-    with place.mounted() as serving:
-        top.mkdir()
-        run_steps(serving, cold=False)
-    with place.mounted() as serving:
-        run_steps(serving, cold=True)
-        tell(f"{what}: checking and clearing up")
-        job.check_results(top)
-        job.run(f"rm -rf {top.name}", place.root)
+                    parts.append(judged(place, _measure(job, step, top, place, serving)))
+                else:
+                    job.run(step.before, top)
+                    job.check_output(step, job.run(step.command, top))
+            if steps is mounts[-1]:
+                tell(f"{what}: checking and clearing up")
+                job.check_results(top)
+                job.run(f"rm -rf {top.name}", place.root)
     return _whole(parts, place.servers)
 
 
-def _measure(job: Job, step: Step, top: Path, servers: Servers, serving: Sequence[int]) -> Figures:
+def _measure(job: Job, step: Step, top: Path, place: Place, serving: Sequence[int]) -> Figures:
     """One step; each entry of the tree counts as an operation."""
+    servers, is_yardstick = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # or what was written before goes to the disk meanwhile
     job.run(step.before, top)  # not synced: freeing blocks on the disk would be most of rm's time, everywhere
     sync_directory(top)
@@ -137,7 +88,7 @@ def _measure(job: Job, step: Step, top: Path, servers: Servers, serving: Sequenc
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     began = time.monotonic()
     output = job.run(step.command, top)
-    if not isinstance(servers, NoServers):  # elsewhere it would wait for the disk, which a mount of ours does not
+    if not is_yardstick:  # there it would wait for the local disk, which a mount of ours does not
         sync_directory(top)
     seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
@@ -171,18 +122,3 @@ def _whole(parts: Sequence[Figures], servers: Servers) -> Figures:
         "ops_per_s": significant(geometric_mean(part["ops_per_s"] for part in counted)),
         "parts": [{**part, **_UNKNOWN} for part in parts],
     }
-
-
-def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
-    """Within a round: each mount beside the yardsticks, and beside its like on replicas with async durability."""
-    turns = list(zip(configurations, runs, strict=True))
-    for ours, run in turns:
-        for theirs, other in turns:
-            if ours["b"] is not None and theirs["b"] is None:
-                name = f"share_of_{theirs['variant']}"
-            elif ours["durability"] == "sync" and theirs == {**ours, "durability": "async"}:
-                name = "share_of_async"
-            else:
-                continue
-            for one, yardstick in zip((run, *run["parts"]), (other, *other["parts"]), strict=True):
-                set_ratio(name, one, yardstick)

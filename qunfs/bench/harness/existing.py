@@ -1,0 +1,111 @@
+"""Somebody's running cluster as a system to measure.  Its mounts show only a scratch directory, which is removed."""
+
+import contextlib
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from qunfs import cluster
+from qunfs.admin.asking import ask
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.system import Guest, System, scratch_name, stop_all, temporary_directory, uninterrupted
+from qunfs.cluster import Cluster
+from qunfs.daemons.mount_request import MountRequest
+from qunfs.host import mounts
+from qunfs.host.fuse_checks import require_fuse
+from qunfs.protocol.model.errors import LocalError
+
+
+@contextlib.contextmanager
+def existing_system(
+    directory: Path, client: str | None, where: Path | None, on_step: Tell, *, to_mount: bool = True
+) -> Iterator[System]:
+    """The cluster of a directory for the block, not mounted; this machine's files go below ``where``.
+
+    Raises LocalError when the client is in use or may not write, or too few servers answer.  To be used inside
+    :func:`qunfs.bench.system.interruptible`.
+    """
+    loaded = cluster.load(directory.absolute())
+    name = free_client(loaded, client)
+    on_step("asking the servers")
+    durability = _durability(loaded, name)
+    with temporary_directory(where) as own:
+        system = System(own, loaded, own / "mnt", own / "scratch", durability, guest=Guest(name, scratch_name()))
+        system.mountpoint.mkdir()
+        system.scratch.mkdir()
+        with _scratch_directory(system, on_step) if to_mount else contextlib.nullcontext():
+            yield system
+
+
+def free_client(loaded: Cluster, wanted: str | None) -> str:
+    """A client that may write and serves nobody on this machine, who would have to share its turns at the servers.
+
+    Raises LocalError.
+    """
+    here = [one for one in loaded.clients if loaded.client_directory(one.name).is_dir()]
+    candidates = here if wanted is None and here else [loaded.client(wanted)]
+    reasons = {one.client: f"is in use ({one.is_still})" for one in mounts.records(loaded)}
+    reasons |= {one.name: "may not write" for one in candidates if one.rights != "rw"}
+    for one in candidates:
+        if one.name not in reasons:
+            return one.name
+    name = candidates[0].name
+    raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
+
+
+def _durability(loaded: Cluster, client: str) -> str:
+    """What most servers say.  Raises LocalError when too few answer."""
+    told = [one.get("durability") == "async" for one in ask(loaded, client) if one is not None]
+    if len(told) < loaded.quorums.q:
+        raise LocalError(
+            f"{len(told)} of {loaded.n} servers answer, and {loaded.quorums.q} are needed; "
+            f"see: qunfs status {loaded.directory}"
+        )
+    return "async" if Counter(told).most_common(1)[0][0] else "sync"
+
+
+@contextlib.contextmanager
+def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
+    assert system.guest is not None
+    require_fuse()
+    client, name = system.guest.client, system.guest.subdir
+    whole, path = replace(system, guest=Guest(client, "/")), system.mountpoint / name
+    log = MountRequest(system.cluster, system.mountpoint.resolve(), client, system.scratch, {}, 0).log
+    may_exist = needs_log = False
+    try:
+        on_step(f"making the scratch directory /{name}")
+        with mounted_with(whole, "soft"):
+            try:
+                may_exist = True
+                path.mkdir(mode=0o700)
+            except OSError as error:
+                may_exist = os.path.lexists(path)
+                raise LocalError(
+                    f"client {client} cannot make a directory at the top of the tree: {error.strerror}; "
+                    "run this as a user, and with a --client, that may write there"
+                ) from error
+        yield
+    except LocalError as error:
+        needs_log = may_exist or str(log) in str(error)
+        raise
+    finally:
+        with uninterrupted():
+            stop_all(system.directory)
+            if may_exist:
+                on_step(f"removing /{name}")
+                _remove(whole, path)
+            if not needs_log:
+                log.unlink(missing_ok=True)
+
+
+def _remove(whole: System, path: Path) -> None:
+    try:
+        with mounted_with(whole, "soft"):
+            if path.name in os.listdir(path.parent):
+                shutil.rmtree(path)
+    except (LocalError, OSError) as error:
+        raise LocalError(f"/{path.name} is left at the top of the tree; remove it yourself: {error}") from error

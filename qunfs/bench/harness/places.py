@@ -1,0 +1,122 @@
+"""The directories that take turns: mounts of ours, yardsticks and rivals; and how fast each is beside the others."""
+
+import contextlib
+import shutil
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from qunfs.bench.harness.document import FOREIGN_MAX, WITHOUT_SERVERS, Figures
+from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.rounds import set_ratio
+from qunfs.bench.harness.runs import Servers
+from qunfs.bench.system import System, scratch_name, uninterrupted
+from qunfs.protocol.model.errors import LocalError
+
+_ALONE: Final = {"clients": 1, "processes": 1}
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Where work is done."""
+
+    configuration: Figures
+    root: Path
+    servers: Servers
+    mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
+    """Mounts it afresh for a block, which is given the processes that serve it."""
+
+
+def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Place]:
+    """A system that is not mounted, with each variant's options."""
+    return [
+        Place(
+            configuration(system, "", variant=variant, **_ALONE),
+            system.mountpoint,
+            servers,
+            partial(mounted_with, system, options),
+        )
+        for variant, options in variants.items()
+    ]
+
+
+def yardsticks(scratch: Path, timeout_s: float) -> list[Place]:
+    """A passthrough and the directory beneath it."""
+    below, top = passthrough_directories(scratch)
+
+    @contextlib.contextmanager
+    def passthrough() -> Iterator[Sequence[int]]:
+        with passed_through(below, top, timeout_s) as pid:
+            yield [pid]
+
+    return [
+        Place({"variant": "passthrough", **_ALONE, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
+        _as_it_is("directory", below),
+    ]
+
+
+@contextlib.contextmanager
+def rival(name: str, directory: Path) -> Iterator[Place]:
+    """A scratch directory in somebody's directory, for the block.  Raises LocalError."""
+    own = directory.absolute() / scratch_name()
+    try:
+        try:
+            own.mkdir(mode=0o700)
+        except OSError as error:
+            raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
+        yield _as_it_is(name, own, rival=True)
+    finally:
+        with uninterrupted():
+            try:
+                shutil.rmtree(own)
+            except OSError as error:
+                if own.exists():
+                    raise LocalError(f"{own} is left: {error.strerror}; remove it yourself") from error
+
+
+def _as_it_is(name: str, directory: Path, **more: object) -> Place:
+    made = {"variant": name, **_ALONE, **WITHOUT_SERVERS, **more}
+    return Place(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
+
+
+def judged(place: Place, run: Figures) -> Figures:
+    """A rival's processes cannot be told from other people's, so only the hypervisor counts as disturbing it."""
+    if not place.configuration.get("rival"):
+        return run
+    return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
+
+
+def conditions_of(one: Mapping[str, Any]) -> str:
+    """What is unusual about a record's cluster, each part after a comma."""
+    contents = ", replicated" if one.get("contents") == "replicated" else ""
+    return contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "")
+
+
+def name_of(one: Mapping[str, Any]) -> str:
+    """Where a record was measured."""
+    if one["b"] is None:
+        return str(one["variant"])
+    return f"b={one['b']} {one['durability']}{conditions_of(one)}: {one['variant']}"
+
+
+def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> None:
+    """Within a round: each mount beside yardsticks and rivals, and beside those that differ from it in one thing."""
+    least_delay = min((one["delay_ms"] for one in configurations if "delay_ms" in one), default=0)
+    easier: dict[str, Figures] = {
+        "async": {"durability": "async"},
+        "local": {"contents": "local"},
+        "least_delay": {"delay_ms": least_delay},
+    }
+    turns = list(zip(configurations, runs, strict=True))
+    for ours, run in turns:
+        for theirs, other in turns:
+            if ours["b"] is None or theirs == ours:
+                continue
+            likes = [name for name, change in easier.items() if theirs == ours | change]
+            for name in [theirs["variant"]] if theirs["b"] is None else likes:
+                pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)
+                for one, yardstick in pairs:
+                    set_ratio(f"share_of_{name}", one, yardstick)

@@ -1,0 +1,125 @@
+"""Where ``work`` and ``postmark`` run, as their options say: on clusters, and in rivals' directories."""
+
+import contextlib
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import product
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.output import Column, Figures, View, field
+from qunfs.cli.init import Contents
+from qunfs.cli.options import Durability
+
+if TYPE_CHECKING:
+    from qunfs.bench.harness.places import Place
+    from qunfs.bench.system import System
+
+DELAY_MS_MAX: Final = 1000
+OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))
+_LIKES: Final = {"async": OF_ASYNC[0], "local": "of local contents", "least_delay": "of least delay"}
+_TAKEN: Final = (*_LIKES, "passthrough", "directory", "fuse", "direct", "this")
+"""Names that variants and shares have already."""
+
+ContentsOption = Annotated[
+    list[Contents] | None,
+    typer.Option("--contents", help="Where files' bytes are kept, local by default; give it twice to compare both."),
+]
+DelayOption = Annotated[
+    list[float] | None,
+    typer.Option(
+        "--delay",
+        metavar="MS",
+        help="Added to each round trip between the mount and the servers; give it several times to compare.",
+    ),
+]
+RivalOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--rival", metavar="NAME=DIR", help="Take turns with another file system, in a scratch directory in DIR."
+    ),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Clusters:
+    """One for each combination of the first three, or else the one that exists."""
+
+    durabilities: Sequence[Durability] | None
+    contents: Sequence[Contents] | None
+    delays_ms: Sequence[float] | None
+    existing: Path | None
+    client: str | None
+    place: Path | None
+
+    def __post_init__(self) -> None:
+        if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
+            raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
+
+    def systems(self, b: int, view: View) -> "list[contextlib.AbstractContextManager[System]]":
+        """Those of a level of faults, yet to be entered."""
+        from qunfs.bench.harness.existing import existing_system
+        from qunfs.bench.system import temporary_replicas
+
+        if self.existing is not None:
+            return [existing_system(self.existing, self.client, self.place, view.step)]
+        each = product(
+            self.durabilities or [Durability.ASYNC], self.contents or [Contents.LOCAL], self.delays_ms or [0]
+        )
+        return [
+            temporary_replicas(b, durability.value, self.place, view.of(b), contents=contents.value, delay_ms=delay)
+            for durability, contents, delay in dict.fromkeys(each)
+        ]
+
+
+@contextlib.contextmanager
+def mounts(clusters: Clusters, b: int, variants: Mapping[str, str], view: View) -> "Iterator[list[Place]]":
+    """Each cluster with each variant's options, for the block.  Raises LocalError."""
+    from qunfs.bench.harness.places import mounts_of
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.daemons.mount_options import parse_options, typed_options
+    from qunfs.host.fuse_checks import require_fuse
+
+    require_fuse()
+    for options in variants.values():  # so that a misspelt one costs no run
+        typed_options(parse_options([options]))
+    with contextlib.ExitStack() as stack:
+        places = []
+        for system in map(stack.enter_context, clusters.systems(b, view)):
+            places += mounts_of(system, stack.enter_context(observed(system)), variants)
+        yield places
+
+
+def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
+    """Directories by name.  Raises typer.BadParameter."""
+    found: dict[str, Path] = {}
+    for text in texts or ():
+        name, _, directory = text.partition("=")
+        if not directory or not re.fullmatch(r"\w[\w.-]*", name):
+            raise typer.BadParameter(f"--rival {text}: give a word and a directory, such as nfs=/mnt/nfs")
+        if name in (*_TAKEN, *found):
+            raise typer.BadParameter(f"--rival {text}: the name {name} is taken; choose another")
+        found[name] = Path(directory)
+    return found
+
+
+@contextlib.contextmanager
+def rivals(directories: Mapping[str, Path]) -> "Iterator[list[Place]]":
+    """A scratch directory in each, for the block.  Raises LocalError."""
+    from qunfs.bench.harness.places import rival
+
+    with contextlib.ExitStack() as stack:
+        yield [stack.enter_context(rival(name, directory)) for name, directory in directories.items()]
+
+
+def share_columns(records: Sequence[Figures]) -> list[Column]:
+    """One for each rival, and for each thing in which clusters differ."""
+    titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _LIKES
+    return [
+        (title, field(f"share_of_{name}", digits=2))
+        for name, title in titles.items()
+        if any(f"share_of_{name}" in one for one in records)
+    ]

@@ -1,0 +1,37 @@
+"""``python long_line.py MS``: two tun devices, near and far, that give each other their packets half of MS late."""
+
+import fcntl
+import os
+import select
+import struct
+import sys
+import time
+from collections import deque
+
+TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+
+
+def device(name):
+    opened = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(opened, TUNSETIFF, struct.pack("16sH22x", name, IFF_TUN | IFF_NO_PI))
+    return opened
+
+
+def main(milliseconds):
+    near, far = device(b"near"), device(b"far")
+    if os.fork():
+        return
+    under_way = deque()
+    while True:
+        wait_s = max(0, under_way[0][0] - time.monotonic()) if under_way else None
+        for ready in select.select([near, far], [], [], wait_s)[0]:
+            under_way.append((time.monotonic() + milliseconds / 2000, near + far - ready, os.read(ready, 1 << 16)))
+        while under_way and under_way[0][0] <= time.monotonic():
+            try:
+                os.write(*under_way.popleft()[1:])
+            except OSError:  # that end is not up yet
+                continue
+
+
+if __name__ == "__main__":
+    main(float(sys.argv[1]))
