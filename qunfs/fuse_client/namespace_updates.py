@@ -153,8 +153,7 @@ class NamespaceUpdates:
         name_new: bytes,
         flags: int,
         ctx: pyfuse3.RequestContext,
-        before_replacing: Callable[[int], Awaitable[None]] | None = None,
-        before_naming: Callable[[int], Awaitable[None]] | None = None,
+        before_naming: Callable[[int, bool], Awaitable[None]] | None = None,
     ) -> None:
         if flags & ~_RENAME_FLAGS:
             raise pyfuse3.FUSEError(errno.EINVAL)
@@ -171,7 +170,6 @@ class NamespaceUpdates:
                 flags,
                 moved,
                 replaced,
-                before_replacing=before_replacing,
                 before_naming=before_naming,
             )
             check(result.unfit or result.status)

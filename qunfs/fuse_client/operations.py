@@ -268,7 +268,7 @@ class QunfsOperations(pyfuse3.Operations):
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         await self._layer.commit_mapped()
-        await self._layer.before_naming(inode)
+        await self._layer.before_naming(self._credentials.of(ctx), inode)
         return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
 
     @handler
@@ -296,8 +296,8 @@ class QunfsOperations(pyfuse3.Operations):
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode_new, name_new)
         source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
-        before = self._layer.before_replacing, self._layer.before_naming
-        rename = partial(self._namespace.rename, *source, *target, flags, ctx, *before)
+        before = partial(self._layer.before_naming, self._credentials.of(ctx))
+        rename = partial(self._namespace.rename, *source, *target, flags, ctx, before)
         await self._unlinking.run(*target, self._credentials.of(ctx), rename)
 
     # --- contents -----------------------------------------------------------------------------------------------------

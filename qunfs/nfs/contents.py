@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from qunfs.nfs.calls import Procedures, changes_of
-from qunfs.nfs.types import SETATTR3res, fattr3, nfs_fh3, nfsstat3, sattr3
+from qunfs.nfs.types import GETATTR3res, SETATTR3res, fattr3, nfs_fh3, nfsstat3, sattr3
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.notes import NOTE
 from qunfs.protocol.model.operation import Credentials
@@ -15,14 +15,6 @@ class CONTENTSres(NamedTuple):
     status: nfsstat3
     obj_attributes: fattr3 | None
     root: bytes
-
-
-class NOTEres(NamedTuple):
-    """``had_loss``: whether a loss was noted before."""
-
-    status: nfsstat3
-    obj_attributes: fattr3 | None
-    had_loss: bool
 
 
 class ContentsProcedures(Procedures):
@@ -49,11 +41,11 @@ class ContentsProcedures(Procedures):
         return SETATTR3res(reply.status, reply.wcc(file))
 
     async def note(
-        self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, pause_ms: int | None = None
-    ) -> NOTEres:
+        self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int | None = None
+    ) -> GETATTR3res:
         """Change what a file's attributes show under these names.  For those who may write it."""
-        reply = await self._update(cred, NOTE, (file,), (loss, pause_ms), home=file)
-        return NOTEres(reply.status, reply.attributes(file), bool(reply.result))
+        reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
+        return GETATTR3res(reply.status, reply.attributes(file))
 
     async def push(self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int) -> SETATTR3res:
         """Make local contents replicated; NOT_SYNC unless the file still has this ctime, which alone changes."""

@@ -36,8 +36,7 @@ class _Move:
     replaced: int | None
     parents: dict[int, int] = field(default_factory=dict)
     """Directories and their parents, as last seen on a way up."""
-    before_replacing: Callable[[int], Awaitable[None]] | None = None
-    before_naming: Callable[[int], Awaitable[None]] | None = None
+    before_naming: Callable[[int, bool], Awaitable[None]] | None = None
 
     def way_up(self, at: int) -> list[int]:
         """The directories between one and the root, as last seen."""
@@ -71,17 +70,14 @@ class RenameProcedures(Procedures):
         hint: nfs_fh3 | None = None,
         to_hint: nfs_fh3 | None = None,
         *,
-        before_replacing: Callable[[nfs_fh3], Awaitable[None]] | None = None,
-        before_naming: Callable[[nfs_fh3], Awaitable[None]] | None = None,
+        before_naming: Callable[[nfs_fh3, bool], Awaitable[None]] | None = None,
     ) -> RENAME3res:
         """RENAME (RFC 1813, section 3.3.14); flags: 0, RENAME_NOREPLACE or RENAME_EXCHANGE.
 
         ``hint`` and ``to_hint``: the ids that the caller believes the names are bound to (``to_hint`` 0: to none).
-        ``before_replacing`` is called with each object that is about to take the name of another, and then
-        ``before_naming`` with each that is about to get any new name.
+        ``before_naming`` is called with each object that is about to get a new name, and whether that is another's.
         """
-        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint)
-        move.before_replacing, move.before_naming = before_replacing, before_naming
+        move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
         if refused is not None:
             return RENAME3res(refused)
@@ -100,10 +96,8 @@ class RenameProcedures(Procedures):
                 return await self._unless_done(cred, move.from_dir, refusal)
         assert move.moved is not None and move.replaced is not None  # noqa: PT018 - looked up
         for obj in (move.moved, move.replaced) if move.replaced and move.flags == RENAME_EXCHANGE else (move.moved,):
-            if move.replaced and move.before_replacing is not None and move.flags != RENAME_NOREPLACE:
-                await move.before_replacing(obj)
             if move.before_naming is not None:
-                await move.before_naming(obj)
+                await move.before_naming(obj, bool(move.replaced) and move.flags != RENAME_NOREPLACE)
         generation: int | None = None
         cycle = False
         climbs = move.climbs()

@@ -77,7 +77,7 @@ class fattr3(NamedTuple):
     @property
     def loss(self) -> int:
         """The status for which a file has lost bytes, or 0 (qunfs/objects/notes.py)."""
-        return self.rdev[0] if self.type is ftype3.NF3REG else 0
+        return self.rdev[0] & 0xFF if self.type is ftype3.NF3REG else 0
 
     @property
     def pause_ms(self) -> int:

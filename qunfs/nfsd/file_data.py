@@ -144,6 +144,7 @@ class FileData:
         except EXPECTED as error:  # the client has told its program of success long ago
             if not _starts_over(error):
                 self._files.losses.note(file.object, error, [where])
+                await self._layer.note_loss(file.object, handle.credentials, error)
             raise
         if data:
             self._files.losses.replaced(file.object, *where)
@@ -216,17 +217,12 @@ class FileData:
             await self._make_stable(file)
         return wcc_data(None, file.known)
 
-    async def before_naming(self, obj: int) -> None:
-        """An object is about to get a new name.  Raises why some of its bytes are not stored."""
+    async def before_naming(self, who: Credentials, obj: int, replaces: bool = False) -> None:
+        """The file layer's, after a sync of this server's own: only that has clients send failed writes again."""
         if (file := self._files.find(obj)) is not None and file.dirty and not file.removed:
             with self._files.using(obj):
                 await self._make_stable(file)
-        self._files.losses.require_whole(obj)
-
-    async def before_replacing(self, obj: int) -> None:
-        """The same if it takes that from another."""
-        await self.before_naming(obj)  # first, since only that has clients send failed writes again
-        await self._layer.before_replacing(obj)
+        await self._layer.before_naming(who, obj, replaces)
 
     async def report_idle(self) -> None:
         """Until cancelled: tell the replicas of writes that no COMMIT follows."""
@@ -292,6 +288,7 @@ class FileData:
                 self._fail()
                 self._files.losses.note(file.object, error, self._written.get(file, ()))
                 self._let_go(file)
+                await self._layer.note_loss(file.object, file.writer, error)
                 raise
         self._let_go(file)
         _require_present(file)

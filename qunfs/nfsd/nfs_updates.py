@@ -142,7 +142,7 @@ class Updates:
         service, file, (handle, name) = self._once(call), read_handle(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
         obj = self._access.beside(grant, file)
-        await self._data.before_naming(obj)
+        await self._data.before_naming(grant.credentials, obj)
         got = await service.link(grant.credentials, obj, grant.obj, name)
         attributes = pack_post_op(self._data.shown(got.file_attributes), grant.fsid)
         return uint(got.status) + attributes + pack_wcc(got.linkdir_wcc, grant.fsid)
@@ -167,15 +167,14 @@ class Updates:
         (handle, name), (to_handle, to_name) = read_place(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
         to_dir = self._access.beside(grant, to_handle)
-        got = await service.rename(
-            grant.credentials,
-            grant.obj,
-            name,
-            to_dir,
-            to_name,
-            before_replacing=self._data.before_replacing,
-            before_naming=self._data.settle if to_name.startswith(_REMOVED) else self._data.before_naming,
-        )
+
+        async def before_naming(obj: int, replaces: bool) -> None:
+            if to_name.startswith(_REMOVED) and not replaces:
+                await self._data.settle(obj)
+            else:
+                await self._data.before_naming(grant.credentials, obj, replaces)
+
+        got = await service.rename(grant.credentials, grant.obj, name, to_dir, to_name, before_naming=before_naming)
         self._data.lost_link(got.replaced_attributes)
         await outlast_belief(got)
         status = got.unfit or got.status  # clients hand it to rename(2) as it is

@@ -14,22 +14,29 @@ from qunfs.objects.permissions import require_write
 NOTE: Final = "attr.note"
 
 PAUSE_MS_MAX: Final = 10_000
+AUTHOR_BITS: Final = 24
+"""The first word has the author of a loss's note above its status."""
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT))
 
 
-@update(NOTE, fields((Nothing, int), (Nothing, int)))
-def note(call: Invocation) -> int:
-    """Set (the status for which bytes were lost, milliseconds of a pause); 0 is none, and None leaves one alone.
+@update(NOTE, fields((Nothing, int), int, (Nothing, int)))
+def note(call: Invocation) -> None:
+    """Set (the status for which bytes were lost, author, milliseconds of a pause); 0 is none, None leaves one alone.
 
-    The result is the first as it was.
+    An author, a number of its own choice, takes a loss back only if no other has noted one.  Author 0 takes back any.
     """
-    loss, pause_ms = call.argument
+    loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
-    old_loss, old_pause_ms = attributes.rdev
-    if attributes.type != _REGULAR or (loss or 0) not in _LOSSES or not 0 <= (pause_ms or 0) <= PAUSE_MS_MAX:
+    is_sound = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and 0 <= (pause_ms or 0) <= PAUSE_MS_MAX
+    if attributes.type != _REGULAR or not is_sound:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     require_write(attributes, call.credentials)
-    attributes.rdev = (old_loss if loss is None else loss, old_pause_ms if pause_ms is None else pause_ms)
-    return old_loss
+    word, old_pause_ms = attributes.rdev
+    is_alone = word == 0 or word >> 8 == author
+    if loss:
+        word = loss | (author << 8 if is_alone else 0)
+    elif loss == 0 and (is_alone or author == 0):
+        word = 0
+    attributes.rdev = (word, old_pause_ms if pause_ms is None else pause_ms)

@@ -5,9 +5,11 @@ from typing import Final, Protocol
 
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
+from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import OpenFile
 
 _FAILURES: Final = (StatusError, OSError, QunfsError)
@@ -23,46 +25,38 @@ class _Layer(Protocol):
 class Announcing:
     """Of one file layer, which offers these methods as its own."""
 
-    def __init__(self, store: ContentStore, files: Files, layer: _Layer) -> None:
-        self._store, self._files, self._layer = store, files, layer
+    def __init__(self, store: ContentStore, files: Files, layer: _Layer, notes: LossNotes) -> None:
+        self._store, self._files, self._layer, self._notes = store, files, layer, notes
         self.mapped: Final[set[OpenFile]] = set()
         """Replicated files to which pages of a mapping have come, while they are open."""
-        self._untold: set[int] = set()
-        """Those of which such pages could not be committed, until :meth:`sync_all` has told it."""
 
     async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
         """Await a write of mapped pages.  Their program may never hear that it has failed."""
         try:
             return await writing
         except _FAILURES as error:
-            self._files.losses.note(file.object, error)
-            self._untold.add(file.object)
+            self._files.losses.note(file.object, error, unheard=True)
+            await self._notes.leave(file.object, file.opener, error)
             raise
-
-    def lost(self, file: OpenFile) -> None:
-        """Its last commit has failed, which no close(2) has told if a mapping wrote it."""
-        if file in self.mapped:
-            self._untold.add(file.object)
 
     async def commit_mapped(self) -> None:
         """Before a name is made, which may announce what a mapping has written: munmap(2) waits for no commit."""
         for file in list(self.mapped):
             await self._layer.report_for_another(file)
 
-    async def before_naming(self, obj: int) -> None:
-        """An object is about to get a new name, which announces its bytes.  Raises why some are not stored."""
+    async def before_naming(self, who: Credentials, obj: int, replaces: bool = False) -> None:
+        """An object is about to get a new name, which announces its bytes.  Raises why some are not stored.
+
+        If it ``replaces`` another, a power cut must leave one of them, so it is synced first.
+        """
+        file = self._files.find(obj)
+        if replaces and (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
+            with self._files.using(obj) as used:
+                await (self._store.sync(obj) if used.local.fd is None else self._layer.sync(used))
         if (file := self._files.find(obj)) is not None and file.dirty:
             with self._files.using(obj):
                 await self._layer.report(file)
-        self._files.losses.require_whole(obj)
-
-    async def before_replacing(self, obj: int) -> None:
-        """A file is about to take the name of another.  A power cut must leave one of them, so it is synced first."""
-        file = self._files.find(obj)
-        if not (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
-            return
-        with self._files.using(obj) as file:
-            await (self._store.sync(obj) if file.local.fd is None else self._layer.sync(file))
+        await self._notes.require_whole(obj, who)
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
         """fsync(2) of a directory: the same for the files that it ``covers``.  One that fails keeps no other back.
@@ -81,8 +75,7 @@ class Announcing:
         except OSError as error:
             failures.append(error)
         await self._files.gathering.sync()
-        if lost := set(filter(covers, self._untold)):
-            self._untold -= lost
+        if self._files.losses.hear(covers):
             failures.append(StatusError(nfsstat3.NFS3ERR_IO))
         if failures:
             raise failures[0]

@@ -23,6 +23,7 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, may_read, may_write
 from qunfs.vfs.interface import Contents
 from qunfs.vfs.local import LocalContents
+from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.losses import ALL, UNTOLD
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replicated import ReplicatedContents
@@ -70,11 +71,11 @@ class FileLayer:
         if on_lost_writes is None:
             store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
-        self._take_over_if_empty = TakingOver(store, files, self._contents, self.truncate).if_empty
-        self._announcing = announcing = Announcing(store, files, self)
-        self.sync_all, self.before_replacing = announcing.sync_all, announcing.before_replacing
+        self._take_over_if_empty = TakingOver(store, files, self._contents, self._truncate).if_empty
+        self._notes = LossNotes(service, files, None if replication is None else replication.nursery, revalidate)
+        self._announcing = announcing = Announcing(store, files, self, self._notes)
+        self.sync_all, self.watch_pages, self.note_loss = announcing.sync_all, announcing.watch_pages, self._notes.leave
         self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
-        self.watch_pages = announcing.watch_pages
         self.locker: Locker | None = None
 
     def _is_locking(self, obj: int) -> bool:
@@ -304,6 +305,13 @@ class FileLayer:
 
         ``granted``: by an open for writing; ``guard``: the ctime that the file must still have, or this is NOT_SYNC.
         """
+        await self._truncate(file, new, credentials, granted=granted, guard=guard)
+        if file.known.loss and not new.size and not file.removed:
+            await self._notes.emptied(file.object, credentials)
+
+    async def _truncate(
+        self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
+    ) -> None:
         await self._contents.truncate(file, new, credentials, granted, guard)
         self._files.losses.replaced(file.object, new.size or 0, math.inf)
         self._files.losses.told(file.object)
@@ -323,6 +331,14 @@ class FileLayer:
                 if not self._files.is_here(file.known):
                     file.appended_from = None
                 await report_whole(file, self._reports)
+        if file.object in self._notes.own:
+            await self._take_note_back(file)
+
+    async def _take_note_back(self, file: OpenFile) -> None:
+        """If what a commit had failed to store has arrived after all."""
+        obj = file.object
+        if not (file.dirty or self._files.losses.has(obj) or obj in self._store.syncing.failed):
+            await self._notes.take_back(obj)
 
     async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
         """SETATTR without a size, together with unreported changes; False when it must go by itself.
@@ -346,8 +362,12 @@ class FileLayer:
         has_queued = gathering.holds_up_close(file.object)
         if has_queued or file.dirty:
             with self._kernel.waiting(handle):
-                with gathering.deferring(file.object) if has_queued else nullcontext():
-                    await self.report(file)
+                try:
+                    with gathering.deferring(file.object) if has_queued else nullcontext():
+                        await self.report(file)
+                except _FAILURES as error:  # the release may come after the shell's next command
+                    await self._notes.leave(file.object, file.writer, error)
+                    raise
                 if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
                     await gathering.flush()
         if handle.writes:
@@ -376,6 +396,8 @@ class FileLayer:
         async with file.lock:
             await self._contents.sync(file)
             await self._reports.report(file)
+        if file.object in self._notes.own:
+            await self._take_note_back(file)
         self._contents.tell_loss(file)
 
     async def _report_local(self) -> None:
@@ -384,6 +406,8 @@ class FileLayer:
             if file.users and file.local.fd is not None:
                 with self._files.using(file.object), suppress(StatusError, OSError, QunfsError):  # close says why
                     await self.report(file)
+        for obj in self._store.syncing.failed - self._notes.own.keys():
+            await self._notes.leave(obj, Credentials(os.getuid(), os.getgid()), StatusError(nfsstat3.NFS3ERR_IO))
 
     async def release(self, handle: Handle) -> None:
         """The last descriptor of a handle was closed."""
@@ -393,8 +417,9 @@ class FileLayer:
         except _FAILURES as error:
             if handle.file.handles == 1:  # or the next release tries again
                 is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
-                self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL)
-                self._announcing.lost(handle.file)
+                unheard = handle.file in self._announcing.mapped  # no close(2) follows the last pages
+                self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL, unheard=unheard)
+                await self._notes.leave(handle.file.object, handle.file.writer, error)
             raise
         finally:
             if handle.file.handles == 1:

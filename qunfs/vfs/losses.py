@@ -7,8 +7,9 @@ import errno
 import logging
 import math
 from collections import OrderedDict
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
 
 from qunfs.base.recent import remember
 
@@ -25,9 +26,14 @@ UNTOLD: Final = ((-1, 0),)
 """The bytes are in the contents folder, but the replicas do not know of them."""
 
 
-class _Loss(NamedTuple):
+@dataclass(slots=True)
+class _Loss:
     error: OSError
     ranges: list[Range]
+    is_unheard: bool
+    """Whether no call has failed for it, as with the pages of a mapping."""
+    is_noted: bool = False
+    """Whether the replicas have heard of it (loss_notes.py)."""
 
 
 class Losses:
@@ -36,11 +42,29 @@ class Losses:
     def __init__(self) -> None:
         self._lost: OrderedDict[int, _Loss] = OrderedDict()
 
-    def note(self, obj: int, error: Exception, ranges: Iterable[Range] = ALL) -> None:
+    def note(self, obj: int, error: Exception, ranges: Iterable[Range] = ALL, *, unheard: bool = False) -> None:
         """Bytes of a file are lost, for a reason that its renames are going to give."""
         before = self._lost.get(obj)
         if ranges := joined([*ranges, *(before.ranges if before else ())]):
-            remember(self._lost, obj, _Loss(_bare(error), ranges), FILES_MAX)
+            unheard = unheard or (before is not None and before.is_unheard)
+            remember(self._lost, obj, _Loss(_bare(error), ranges, unheard), FILES_MAX)
+
+    def has(self, obj: int) -> bool:
+        return obj in self._lost
+
+    def noted(self, obj: int) -> None:
+        if loss := self._lost.get(obj):
+            loss.is_noted = True
+
+    def is_noted(self, obj: int) -> bool:
+        return obj in self._lost and self._lost[obj].is_noted
+
+    def hear(self, covers: Callable[[int], bool]) -> bool:
+        """Whether files that it ``covers`` have losses for which no call has failed.  The caller's is going to."""
+        unheard = [loss for obj, loss in self._lost.items() if loss.is_unheard and covers(obj)]
+        for loss in unheard:
+            loss.is_unheard = False
+        return bool(unheard)
 
     def replaced(self, obj: int, start: int, end: float) -> None:
         """A range was written again, or cut off."""
@@ -65,10 +89,13 @@ class Losses:
     def require_whole(self, obj: int) -> None:
         """Raise the reason of a file's loss, if it has had one."""
         if loss := self._lost.get(obj):
-            log.warning(
-                "object %x has lost bytes (%s) and gets no new name: write it anew, or copy it", obj, loss.error
-            )
-            raise _bare(loss.error)
+            raise refusal(obj, loss.error)
+
+
+def refusal(obj: int, error: OSError) -> OSError:
+    """What a rename or link of such a file fails with."""
+    log.warning("object %x has lost bytes (%s) and gets no new name: write it anew, or copy it", obj, error)
+    return _bare(error)
 
 
 def joined(ranges: Iterable[Range]) -> list[Range]:
@@ -82,7 +109,12 @@ def joined(ranges: Iterable[Range]) -> list[Range]:
     return result if len(result) <= _RANGES_MAX else [(result[0][0], result[-1][1])]
 
 
-def _bare(error: Exception) -> OSError:
-    """Without its traceback, which holds the lost bytes; and no error after which mv(1) or a client would try on."""
+def errno_for(error: Exception) -> int:
+    """None after which mv(1) or a client would try on."""
     number = error.errno if isinstance(error, OSError) else None
-    return OSError(number if number in (errno.ENOSPC, errno.EDQUOT) else errno.EIO, str(error))
+    return number if number is not None and number in (errno.ENOSPC, errno.EDQUOT) else errno.EIO
+
+
+def _bare(error: Exception) -> OSError:
+    """Without its traceback, which holds the lost bytes."""
+    return OSError(errno_for(error), str(error))

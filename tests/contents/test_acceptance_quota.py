@@ -82,11 +82,13 @@ def test_a_file_whose_commit_fails_gets_no_new_name():
             with refused(errno.EDQUOT):
                 closing.close()
         eventually(lambda: (here / "tmp").stat().st_size == 0)
-        for give_name, name in ((os.rename, "conf"), (os.rename, "new"), (os.link, "new")):
-            with refused(errno.EDQUOT):
-                give_name(here / "tmp", here / name)
+        for where in (here, there := mount_again(machines, "there")):
+            for give_name, name in ((os.rename, "conf"), (os.rename, "new"), (os.link, "new")):
+                with refused(errno.EDQUOT):
+                    give_name(where / "tmp", where / name)
         assert (here / "conf").read_text() == "precious"
-        (here / "tmp").unlink()
+        (there / "tmp").write_text("anew")
+        (here / "tmp").rename(here / "conf")
 
 
 def test_a_file_whose_mapped_pages_are_refused_gets_no_new_name():

@@ -32,7 +32,7 @@ ARGUMENTS = {
 OURS = {
     "remove": ["hint"],
     "rmdir": ["hint"],
-    "rename": ["flags", "hint", "to_hint", "before_replacing", "before_naming"],
+    "rename": ["flags", "hint", "to_hint", "before_naming"],
 }
 
 RESULTS = {

@@ -324,7 +324,11 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.getattr": _nothing,
     "attr.getxattr": _xattr,
     "attr.listxattr": _nothing,
-    "attr.note": lambda _: (_mostly([None, 0, 28], [1, -1]), _mostly([None, 0, 5], [-1, 10_001])),
+    "attr.note": lambda _: (
+        _mostly([None, 0, 28], [1, -1]),
+        _mostly([0, 1, 2], [-1]),
+        _mostly([None, 0, 5], [-1, 10_001]),
+    ),
     "attr.readlink": _nothing,
     "attr.removed": _nothing,
     "attr.removexattr": _xattr,

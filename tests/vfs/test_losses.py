@@ -3,14 +3,15 @@
 import contextlib
 import errno
 import os
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 
 from qunfs.nfs.types import sattr3
-from qunfs.protocol.model.errors import OperationGivenUp
+from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.vfs.errors import StatusError
-from tests.contents.conftest import ALICE
+from tests.contents.conftest import ALICE, BOB
 from tests.fuse.conftest import refused
 from tests.vfs.test_both_kinds import at_replicas, written
 
@@ -22,7 +23,7 @@ async def give_up():
 async def test_an_open_file_is_committed_first(start):
     one = start()
     obj, _ = await written(one)
-    await one.io.before_naming(obj)
+    await one.io.before_naming(ALICE, obj)
     assert (await at_replicas(one, obj)).size == 10
 
 
@@ -30,7 +31,7 @@ async def test_a_loss_lasts_until_the_file_is_emptied(mount, blocks):
     one = mount()
     (obj, handle), blocks.is_full = await written(one), True
     with refused(errno.ENOSPC):
-        await one.io.before_naming(obj)
+        await one.io.before_naming(ALICE, obj)
     with refused(errno.ENOSPC):
         await one.io.release(handle)
     blocks.is_full = False
@@ -38,9 +39,9 @@ async def test_a_loss_lasts_until_the_file_is_emptied(mount, blocks):
     handle = await one.open(obj)
     await one.io.truncate(handle.file, sattr3(size=5), ALICE)
     with refused(errno.ENOSPC):
-        await one.io.before_naming(obj)
+        await one.io.before_naming(ALICE, obj)
     await one.io.truncate(handle.file, sattr3(size=0), ALICE)
-    await one.io.before_naming(obj)
+    await one.io.before_naming(ALICE, obj)
 
 
 async def test_nothing_is_lost_that_another_descriptor_commits(mount, blocks):
@@ -51,7 +52,7 @@ async def test_nothing_is_lost_that_another_descriptor_commits(mount, blocks):
         await one.io.release(handle)
     blocks.is_full = False
     await one.io.release(other)
-    await one.io.before_naming(obj)
+    await one.io.before_naming(ALICE, obj)
     assert await mount().get(obj) == b"0123456789"
 
 
@@ -60,11 +61,11 @@ async def test_refused_pages_of_a_mapping_are_lost_and_a_refused_write_is_not(mo
     handle = await one.open(obj := await one.create())
     with refused(errno.EDQUOT):
         await one.io.write(handle, 0, b"told")
-    await one.io.before_naming(obj)
+    await one.io.before_naming(ALICE, obj)
     with refused(errno.EDQUOT):
         await one.io.watch_pages(handle.file, one.io.write(handle, 0, b"page", mapped=True))
     with refused(errno.EDQUOT):
-        await one.io.before_naming(obj)
+        await one.io.before_naming(ALICE, obj)
 
 
 async def test_local_bytes_that_were_not_reported_count_as_lost_until_they_are(mount):
@@ -74,9 +75,9 @@ async def test_local_bytes_that_were_not_reported_count_as_lost_until_they_are(m
     with pytest.raises(OperationGivenUp):
         await one.io.release(handle)
     with refused(errno.EIO):
-        await one.io.before_naming(obj)
+        await one.io.before_naming(ALICE, obj)
     assert await one.get(obj) == b"0123456789"
-    await one.io.before_naming(obj)
+    await one.io.before_naming(ALICE, obj)
 
 
 @pytest.mark.parametrize("replicated", [False, True])
@@ -94,7 +95,7 @@ async def test_a_takeover_is_a_loss(mount, replicated):
     with contextlib.suppress(StatusError):
         await one.io.release(handle)
     with refused(errno.EIO):
-        await one.io.before_naming(obj)
+        await one.io.before_naming(ALICE, obj)
 
 
 async def test_a_local_disk_that_is_full_only_at_write_back(mount, monkeypatch):
@@ -103,6 +104,106 @@ async def test_a_local_disk_that_is_full_only_at_write_back(mount, monkeypatch):
     await one.io.release(handle)
     with monkeypatch.context() as patches, refused(errno.ENOSPC):
         patches.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        await one.io.before_replacing(obj)
+        await one.io.before_naming(ALICE, obj, True)
     with pytest.raises(OSError, match="lost"):  # the disk says it only once
-        await one.io.before_replacing(obj)
+        await one.io.before_naming(ALICE, obj, True)
+
+
+async def lose(one, blocks, obj, who=ALICE):
+    """As a shell's ``echo new > FILE``, up to its close."""
+    handle = await one.open(obj, os.O_WRONLY, who)
+    await one.write(handle, 0, b"new")
+    blocks.is_full = True
+    with refused(errno.ENOSPC):
+        await one.io.flush(handle)
+    return handle
+
+
+@pytest.mark.parametrize("replicated", [False, True])
+async def test_every_mount_knows_of_a_loss_from_the_close_until_any_has_emptied_the_file(mount, blocks, replicated):
+    one, two = mount(), mount(replicated=replicated)
+    await two.get(obj := await one.create())  # so it has attributes from before
+    handle = await lose(one, blocks, obj)
+    with refused(errno.ENOSPC):
+        await two.io.before_naming(BOB, obj)
+    with refused(errno.ENOSPC):
+        await one.io.release(handle)
+    blocks.is_full = False
+    await one.service.setattr(ALICE, obj, sattr3(mode=0o644, mtime=1))
+    await two.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
+    with refused(errno.ENOSPC):
+        await mount(store=one.store).io.before_naming(ALICE, obj)
+    await two.put(obj, b"anew", flags=os.O_WRONLY | os.O_TRUNC)
+    for each in (one, two):
+        await each.io.before_naming(ALICE, obj)
+
+
+async def test_an_append_that_takes_the_empty_file_over_does_not_make_up_for_it(mount, blocks):
+    one, two = mount(), mount(replicated=False)
+    await one.put(obj := await one.create(), b"", flags=os.O_WRONLY | os.O_TRUNC)
+    await lose(one, blocks, obj)
+    await two.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
+    with refused(errno.ENOSPC):
+        await two.io.before_naming(ALICE, obj)
+
+
+@pytest.mark.parametrize("other_loss", [None, "before", "after"])
+async def test_a_commit_that_succeeds_later_takes_back_only_its_own_note(mount, blocks, other_loss):
+    one = mount()
+    obj = await one.create()
+    if other_loss == "before":
+        await lose(mount(), blocks, obj)
+    handle = await lose(one, blocks, obj)
+    if other_loss == "after":
+        await lose(mount(), blocks, obj)
+    blocks.is_full = False
+    await one.io.release(handle)
+    assert bool((await at_replicas(one, obj)).loss) == bool(other_loss)
+
+
+async def test_a_writer_whom_the_mode_has_shut_out_since_leaves_a_note_too(mount, blocks):
+    one = mount()
+    handle = await lose(one, blocks, obj := await one.create(), BOB)
+    await one.service.note(ALICE, obj, loss=0)
+    await one.service.setattr(ALICE, obj, sattr3(mode=0o444))
+    assert (await one.service.note(BOB, obj, loss=0)).status.name == "NFS3ERR_ACCES"
+    with refused(errno.ENOSPC):
+        await one.io.release(handle)
+    assert (await at_replicas(one, obj)).loss
+
+
+async def test_a_note_waits_for_replicas_that_are_away(autojump_clock, mount):
+    one = mount()
+    obj, handle = await written(one)
+    one.core.before_update += [give_up] * 3
+    with pytest.raises(OperationGivenUp):
+        await one.io.release(handle)
+    await trio.sleep(5)
+    with refused(errno.EIO):
+        await mount().io.before_naming(ALICE, obj)
+
+
+async def test_with_replicas_that_keep_no_notes_the_mount_itself_knows(mount, blocks):
+    one = mount()
+    one.service.note = AsyncMock(side_effect=OperationRefused("unknown update method"))
+    handle = await lose(one, blocks, obj := await one.create())
+    for call in (one.io.release(handle), one.io.before_naming(ALICE, obj)):
+        with refused(errno.ENOSPC):
+            await call
+
+
+async def test_what_a_local_disk_has_lost_is_noted_with_the_next_round_of_syncs(mount):
+    one = mount(replicated=False)
+    await one.put(obj := await one.create(), b"new")
+    one.store.syncing.failed.add(obj)
+    await one.store.syncing.report()
+    with refused(errno.EIO):
+        await mount().io.before_naming(ALICE, obj)
+
+
+async def test_a_file_that_was_written_just_now_is_not_asked_for(mount):
+    one = mount()
+    one.files.cache.now, one.service.getattr = lambda: 1.0, AsyncMock()
+    await one.put(obj := await one.create(), b"new")
+    await one.io.before_naming(ALICE, obj, True)
+    one.service.getattr.assert_not_called()

@@ -7,6 +7,7 @@ import shutil
 import threading
 import time
 import uuid
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -88,8 +89,9 @@ class Machine:
         await self.m.io.release(handle)
 
     async def rename(self, name, to, flags=0, to_hint=None):
-        hook, hint = self.m.io.before_replacing, (await self.m.service.lookup(SUPERUSER, ROOT, name)).object
-        return await self.m.service.rename(SUPERUSER, ROOT, name, ROOT, to, flags, hint, to_hint, before_replacing=hook)
+        hook = partial(self.m.io.before_naming, SUPERUSER)
+        hint = (await self.m.service.lookup(SUPERUSER, ROOT, name)).object
+        return await self.m.service.rename(SUPERUSER, ROOT, name, ROOT, to, flags, hint, to_hint, before_naming=hook)
 
 
 @pytest.fixture

@@ -1,0 +1,118 @@
+"""A loss (losses.py) is noted in the file's attributes, so that no mount gives the file a new name, now or later.
+
+Whoever renames believes attributes for BELIEF_S, and whoever leaves a note waits that out.
+"""
+
+import errno
+import logging
+import os
+import secrets
+from collections import OrderedDict
+from typing import Final
+
+import trio
+
+from qunfs.base.recent import remember
+from qunfs.locks.errors import LockLost
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.ids import is_file
+from qunfs.objects.notes import AUTHOR_BITS
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.cheap_lock import CheapLock
+from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.losses import FILES_MAX, errno_for, refusal
+from qunfs.vfs.moving import BELIEF_S, wait_out_belief
+
+log = logging.getLogger(__name__)
+
+_RETRY_S: Final = 1.0
+_STATUS_OF: Final = {
+    errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC.value,
+    errno.EDQUOT: nfsstat3.NFS3ERR_DQUOT.value,
+    errno.EIO: nfsstat3.NFS3ERR_IO.value,
+}
+_ERRNO_OF: Final = {status: number for number, status in _STATUS_OF.items()}
+_OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
+"""The file has another writer's bytes then, and those are whole."""
+
+
+class LossNotes:
+    """Of one file layer."""
+
+    def __init__(self, service: MetadataService, files: Files, nursery: trio.Nursery | None, revalidate: bool) -> None:
+        """In the ``nursery`` it waits for replicas that are away."""
+        self._service, self._files, self._nursery, self._revalidate = service, files, nursery, revalidate
+        self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
+        """Files that were given a note here, and in whose name."""
+        self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
+        self._waiting: set[int] = set()
+        self._in_order = CheapLock()
+
+    async def leave(self, obj: int, who: Credentials, error: Exception) -> None:
+        """Bytes of a file could not be stored."""
+        if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _OVERTAKEN):
+            return
+        loss = _STATUS_OF[errno_for(error)]
+        if not isinstance(error, QunfsError) and await self._set(obj, who, loss, self._author):
+            return
+        if self._nursery is not None and self._files.losses.has(obj) and obj not in self._waiting:
+            self._waiting.add(obj)
+            self._nursery.start_soon(self._set_later, obj, who, loss)
+
+    async def _set_later(self, obj: int, who: Credentials, loss: int) -> None:
+        while self._files.losses.has(obj):
+            if await self._set(obj, who, loss, self._author):
+                break
+            await trio.sleep(_RETRY_S)
+        self._waiting.discard(obj)
+
+    async def take_back(self, obj: int) -> None:
+        """All that a note of its own stands for is stored by now."""
+        await self._set(obj, self.own[obj], 0, self._author)
+
+    async def emptied(self, obj: int, who: Credentials) -> None:
+        await self._set(obj, who, 0, 0)
+
+    async def _set(self, obj: int, who: Credentials, loss: int, author: int) -> bool:
+        """False if it is worth trying again."""
+        try:
+            async with self._in_order:
+                asked = self._files.cache.now()
+                status, attributes = await self._service.note(who, obj, loss=loss, author=author)
+                if status is nfsstat3.NFS3ERR_ACCES and attributes is not None:  # a descriptor outlasts a chmod
+                    who = Credentials(attributes.uid, attributes.gid)
+                    status, attributes = await self._service.note(who, obj, loss=loss, author=author)
+        except (OperationRefused, LockLost) as error:
+            log.warning("object %x: the replicas are not told whether it has lost bytes: %s", obj, error)
+            return True
+        except QunfsError:
+            return False
+        self._files.learn(attributes, asked)
+        if not loss:
+            self.own.pop(obj, None)
+        elif status is nfsstat3.NFS3_OK:
+            self._files.losses.noted(obj)
+            remember(self.own, obj, who, FILES_MAX)
+            await wait_out_belief()
+        return status is not nfsstat3.NFS3ERR_NOSPC
+
+    async def require_whole(self, obj: int, who: Credentials) -> None:
+        """Raise the reason of a file's loss, wherever that was."""
+        files = self._files
+        if not files.losses.is_noted(obj):
+            files.losses.require_whole(obj)
+        if not is_file(obj):
+            return
+        asked, cached = files.cache.now(), files.cached(obj)
+        if cached is not None and not cached[0].loss and (not self._revalidate or cached[1] > asked - BELIEF_S):
+            attributes: fattr3 | None = cached[0]
+        else:
+            attributes = (await self._service.getattr(who, obj)).obj_attributes
+        if attributes is not None and attributes.loss:
+            number = _ERRNO_OF[attributes.loss]
+            raise refusal(obj, OSError(number, os.strerror(number)))
+        if files.losses.is_noted(obj):  # another mount has emptied it
+            files.losses.forget(obj)
