@@ -41,9 +41,9 @@ class ContentsProcedures(Procedures):
         return SETATTR3res(reply.status, reply.wcc(file))
 
     async def note(
-        self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int | None = None
+        self, cred: Credentials, file: nfs_fh3, *, loss: int | None = None, author: int = 0, pause_ms: int = 0
     ) -> GETATTR3res:
-        """Change what a file's attributes show under these names.  For those who may write it."""
+        """Change a file's notes, as qunfs/objects/notes.py says.  For those who may write it."""
         reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
         return GETATTR3res(reply.status, reply.attributes(file))
 

@@ -21,15 +21,16 @@ _REGULAR: Final = int(ftype3.NF3REG)
 _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT))
 
 
-@update(NOTE, fields((Nothing, int), int, (Nothing, int)))
+@update(NOTE, fields((Nothing, int), int, int))
 def note(call: Invocation) -> None:
-    """Set (the status for which bytes were lost, author, milliseconds of a pause); 0 is none, None leaves one alone.
+    """Set (the status for which bytes were lost, author, milliseconds of a pause); status None leaves a loss alone.
 
-    An author, a number of its own choice, takes a loss back only if no other has noted one.  Author 0 takes back any.
+    An author, a number of its own choice, takes a loss back with status 0 if no other has noted one.  Author 0 takes
+    back any.  The longest pause stays, until its negative takes it back.
     """
     loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
-    is_sound = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and 0 <= (pause_ms or 0) <= PAUSE_MS_MAX
+    is_sound = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and abs(pause_ms) <= PAUSE_MS_MAX
     if attributes.type != _REGULAR or not is_sound:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     require_write(attributes, call.credentials)
@@ -39,4 +40,4 @@ def note(call: Invocation) -> None:
         word = loss | (author << 8 if is_alone else 0)
     elif loss == 0 and (is_alone or author == 0):
         word = 0
-    attributes.rdev = (word, old_pause_ms if pause_ms is None else pause_ms)
+    attributes.rdev = (word, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))

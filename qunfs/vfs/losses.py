@@ -49,9 +49,6 @@ class Losses:
             unheard = unheard or (before is not None and before.is_unheard)
             remember(self._lost, obj, _Loss(_bare(error), ranges, unheard), FILES_MAX)
 
-    def has(self, obj: int) -> bool:
-        return obj in self._lost
-
     def noted(self, obj: int) -> None:
         if loss := self._lost.get(obj):
             loss.is_noted = True

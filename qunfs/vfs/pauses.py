@@ -25,14 +25,20 @@ async def after_losing(service: MetadataService, who: Credentials, obj: int, los
     """``lost`` counts the attempts before this one."""
     if lost + 1 >= _PATIENCE:
         with suppress(OperationRefused):  # the replicas keep no notes yet
-            await service.note(who, obj, pause_ms=min(1 + int(1000 * _WISHED_ATTEMPTS * attempt_s), PAUSE_MS_MAX))
+            await service.note(who, obj, pause_ms=_wish_ms(attempt_s))
 
 
-async def after_winning(service: MetadataService, who: Credentials, attributes: fattr3 | None, lost: int) -> None:
+async def after_winning(
+    service: MetadataService, who: Credentials, attributes: fattr3 | None, lost: int, attempt_s: float
+) -> None:
     """Grant a pause unless the wish may be this commit's own, and take the note away: its writer may be dead."""
     if attributes is not None and attributes.pause_ms:
         with suppress(QunfsError, OSError):  # the commit is done
-            if lost < _PATIENCE:
+            if lost < _PATIENCE or attributes.pause_ms > 2 * _wish_ms(attempt_s):
                 with may_give_up():
                     await trio.sleep(attributes.pause_ms / 1000)
-            await service.note(who, attributes.fileid, pause_ms=0)
+            await service.note(who, attributes.fileid, pause_ms=-attributes.pause_ms)
+
+
+def _wish_ms(attempt_s: float) -> int:
+    return min(1 + int(1000 * _WISHED_ATTEMPTS * attempt_s), PAUSE_MS_MAX)

@@ -195,7 +195,7 @@ class Roots:
             if status is nfsstat3.NFS3_OK:
                 if basis is not None and wcc.after is not None and guard == basis.ctime:
                     basis.ctime = wcc.after.ctime
-                await pauses.after_winning(self._service, who, wcc.after, lost)
+                await pauses.after_winning(self._service, who, wcc.after, lost, self._files.cache.now() - asked)
                 return
             if status is not nfsstat3.RETRY:
                 self._files.check(status, file.object)

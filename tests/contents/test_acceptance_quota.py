@@ -87,7 +87,7 @@ def test_a_file_whose_commit_fails_gets_no_new_name():
                 with refused(errno.EDQUOT):
                     give_name(where / "tmp", where / name)
         assert (here / "conf").read_text() == "precious"
-        (there / "tmp").write_text("anew")
+        os.truncate(there / "tmp", 0)
         (here / "tmp").rename(here / "conf")
 
 

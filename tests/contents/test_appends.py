@@ -255,6 +255,8 @@ async def test_a_pause_is_granted_once_and_no_time_asks_for_one(autojump_clock, 
     assert trio.current_time() == began
     before = (await one.service.getattr(ALICE, obj)).obj_attributes
     noted = (await mount().service.note(ALICE, obj, pause_ms=3000)).obj_attributes
+    await one.service.note(ALICE, obj, pause_ms=5)  # a quicker loser's comes and goes
+    await one.service.note(ALICE, obj, pause_ms=-5)
     assert noted._replace(rdev=before.rdev) == before
     for _ in range(2):
         await one.put(obj, b".", flags=APPEND)

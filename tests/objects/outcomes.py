@@ -327,7 +327,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.note": lambda _: (
         _mostly([None, 0, 28], [1, -1]),
         _mostly([0, 1, 2], [-1]),
-        _mostly([None, 0, 5], [-1, 10_001]),
+        _mostly([-5, 0, 5], [10_001]),
     ),
     "attr.readlink": _nothing,
     "attr.removed": _nothing,
