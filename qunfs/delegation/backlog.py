@@ -7,22 +7,22 @@ So whoever finds the journal sends the same chain again, and it still takes effe
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import msgpack
 
 from qunfs.delegation.commits import NEVER, stamped
-from qunfs.protocol.client.group import BYTES_MAX, Group
-from qunfs.protocol.model.operation import CHAIN, MEMBERS_MAX, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.client.group import Group
+from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 
 _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
+_FOLDED: Final = 3
+"""It holds the record of an update that takes the place of the last one."""
 _COMMIT: Final = 7
 """An update with blocks.  Earlier releases, which would not store them, take it for damage."""
-_LOAD_OF_OBJECT: Final = 5
-"""A chain has room for 32 members, but only for seven objects beside its home."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """After so many new bytes the journal is written anew, without what is done."""
 
@@ -40,11 +40,14 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "blocks", "fresh", "is_barred", "is_held", "load", "member", "mtime", "since")
+    __slots__ = ("answer", "before", "blocks", "fresh", "is_barred", "is_held", "load", "member", "mtime", "since")
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
         self.load = load
+        """1 if it is likely to begin a chain."""
+        self.before: bytes | None = None
+        """Of a SETATTR that this mount has gathered: the attributes that it found."""
         self.is_barred = False
         """Whether it is to be dropped at its turn."""
         self.mtime: int | None = None
@@ -71,9 +74,11 @@ class Backlog:
         self.entries: Final[deque[Entry]] = deque()
         self.added = self.done = 0
         self.load = 0
-        """About how many chains this mount's entries will fill, times MEMBERS_MAX."""
+        """About how many chains this mount's entries will fill."""
+        self._tail = Group()
+        """The last of these."""
         self.carried = 0
-        """The bytes of their blocks."""
+        """The bytes of the entries' blocks."""
         self.last_of: Final[dict[int, int]] = {}
         """By object the number of its last entry, while that is here."""
         self._sending: tuple[bytes, int, int] | None = None
@@ -88,30 +93,38 @@ class Backlog:
     def _replay(self, record: bytes) -> None:
         fields = msgpack.unpackb(record)
         if fields[0] == _UPDATE or fields[0] == _COMMIT:
-            entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
-            entry.mtime = fields[3] if len(fields) > 3 else None
-            if fields[0] == _COMMIT:
-                entry.carry(fields[4])
-            self._enter(entry)
+            self._enter(_entry_of(fields))
         elif fields[0] == _SENDING:
             self._sending = (fields[1], fields[2], fields[3])
+        elif fields[0] == _FOLDED:
+            self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
         else:
             self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
 
-    def load_of(self, member: Operation, n: int) -> int:
-        """What another update would add to :attr:`load`."""
-        if not self.entries or not _travel_together(self.entries[-1].member, member, n):
-            return MEMBERS_MAX
-        last = self.entries[-1].member.objects
-        others = len([obj for obj in member.objects if obj not in last])
-        return max(others * _LOAD_OF_OBJECT, 1 + 2 * MEMBERS_MAX * len(member.argument) // BYTES_MAX)
-
-    def add(self, entry: Entry) -> bool:
-        """Take an update, unless the journal cannot keep it."""
+    def add(self, entry: Entry, n: int) -> bool:
+        """Take an update for n servers, unless the journal cannot keep it."""
         if not self._record(_record_of(entry)):
             return False
+        last, member = self.last_unsent(), entry.member
+        if last is None or not (_travel_together(last.member, member, n) and self._tail.add(member, entry.fresh)):
+            self._tail, entry.load = Group(), 1
+            self._tail.add(member, entry.fresh)
         self._enter(entry)
         return True
+
+    def last_unsent(self) -> Entry | None:
+        """The last entry, unless replicas may have it."""
+        return self.entries[-1] if len(self.entries) > (0 if self._sending is None else self._sending[2]) else None
+
+    def fold(self, entry: Entry) -> bool:
+        """Have an update of the same objects instead of :meth:`last_unsent`, unless the journal cannot keep it."""
+        if not self._record(pack((_FOLDED, _record_of(entry)))):
+            return False
+        self._replace_last(entry)
+        return True
+
+    def _replace_last(self, entry: Entry) -> None:
+        self.entries[-1] = entry
 
     def _enter(self, entry: Entry) -> None:
         self.entries.append(entry)
@@ -192,6 +205,14 @@ class Backlog:
             self._written += len(record)
             self._is_outdated = not self._journal.append(record)
         return not self._is_outdated
+
+
+def _entry_of(fields: list[Any]) -> Entry:
+    entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
+    entry.mtime = fields[3] if len(fields) > 3 else None
+    if fields[0] == _COMMIT:
+        entry.carry(fields[4])
+    return entry
 
 
 def _record_of(entry: Entry) -> bytes:

@@ -13,11 +13,14 @@ from typing import Final
 
 from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.commits import oldest_stamp
-from qunfs.delegation.conflicts import SETATTR, guarded, named_by, written_by
+from qunfs.delegation.conflicts import SETATTR, guarded, named_by, status_of, written_by
 from qunfs.delegation.copies import split_report
+from qunfs.delegation.folding import folded
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
+from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
+from qunfs.objects.ids import is_directory, type_of
 from qunfs.objects.locks import LOCK
 from qunfs.objects.receipts import ONCE
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
@@ -31,15 +34,18 @@ from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Operation, Registry
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Method, Operation, Registry
+from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution, run_method, run_query
+from qunfs.protocol.store.interface import Overlay
 
-BACKLOG_MAX: Final = 256
+BACKLOG_MAX: Final = 512
 """Gathered updates.  They must reach the replicas well within a lease's time after a recall."""
 TAKE_AFTER: Final = 8
 """Updates of an existing object after which the mount asks for it; again after twice as many, and so on."""
 _COUNTED_MAX: Final = 4096
+_MADE_MAX: Final = 16
 
 
 class Mode(Enum):
@@ -101,6 +107,10 @@ class Holder(Client):
         self._holding = self._returning = 0
         """The tickets of keeping a lease and of giving it back."""
         self._updates_of: dict[int, int] = {}
+        self._made: deque[int] = deque(maxlen=_MADE_MAX)
+        """The last directories that were made without a lease."""
+        self._wanted: deque[tuple[int, Credentials]] = deque(maxlen=_MADE_MAX)
+        """Those that have been changed since, and by whom."""
         self._afterwards: deque[tuple[int, int, Callable[[], None]]] = deque()
         self._answered: list[Completion] = []
 
@@ -138,7 +148,7 @@ class Holder(Client):
         A commit is gathered only with its new ``blocks``, which the caller then sees to (commits.py).
         """
         self._now = now
-        answer = self._gather(call.under(self.tenure.lease), blocks) if self._may_gather(call) else None
+        answer = self._gather(call, blocks) if self._may_gather(call) else None
         if answer is not None:
             self.tenure.used = now
         return answer
@@ -233,7 +243,7 @@ class Holder(Client):
             run = self._query_copy(call) if self._knows(call) else None
             if run is None:
                 return None
-            answers.append(Answer(run.answer))
+            answers.append(new_tuple(Answer, (run.answer, None)))
         return answers
 
     def _query_copy(self, call: Call) -> Execution | None:
@@ -256,8 +266,8 @@ class Holder(Client):
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
-        member = as_member(call, self.wall_ns)
-        if method is None or _needs_receipts(call) or len(member.wire) > BYTES_MAX:
+        member = as_member(call, self.wall_ns, self.tenure.lease)
+        if method is None or _needs_receipts(call):
             return None
         if _has_no_guard(call) or (blocks is None and _names_blocks(call)):
             return None
@@ -266,18 +276,30 @@ class Holder(Client):
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
-        entry = Entry(member, call.fresh, run.answer, self._now, self.backlog.load_of(member, self._quorums.n))
+        entry = Entry(member, call.fresh, run.answer, self._now)
         if row is not None and run.code is Code.OK:
             seen = unpack_attributes(row)
             entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
+            entry.before = row if call.method == SETATTR else None
         if blocks is not None:
             entry.carry(blocks)
-        if run.code is not Code.OK or not self.backlog.add(entry):
+        if run.code is not Code.OK or len(entry.member.wire) > BYTES_MAX or not self._keep(entry, method, views):
             return None
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
         self.counters["updates gathered"] += 1
         return run.answer
+
+    def _keep(self, entry: Entry, method: Method, views: dict[int, Overlay]) -> bool:
+        """Put an update into the backlog, if it can be as one with the last; whether the journal has it."""
+        last = None if entry.before is None else self.backlog.last_unsent()
+        both = None if last is None else folded(last, entry, method, views[entry.member.home], self.wall_ns)
+        if both is None:
+            return self.backlog.add(entry, self._quorums.n)
+        if not self.backlog.fold(both):
+            return False
+        self.counters["updates folded"] += 1
+        return True
 
     # ---- asking the replicas
 
@@ -370,6 +392,7 @@ class Holder(Client):
                 else:
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
+            self._note_made(call, answer)
             self._ask_for_more(call)
         return Completion(completion.ticket, answer, None)
 
@@ -394,7 +417,7 @@ class Holder(Client):
 
     def _ask_for_more(self, call: Call) -> None:
         """After an update: open a lease, or take an object that this mount keeps changing."""
-        if not self._holding and self.tenure.wants_lease(self._now):
+        if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._holding = self._submit(self.tenure.hold(call.credentials), self._now)
             self._own[self._holding] = self._lease_ended
         if not self.tenure.lease or self.tenure.copies.has(call.home):
@@ -403,9 +426,20 @@ class Holder(Client):
             self._updates_of.clear()
         count = self._updates_of[call.home] = self._updates_of.get(call.home, 0) + 1
         if count >= TAKE_AFTER and count.bit_count() == 1:
-            home = tuple([pair for pair in call.objects if pair[0] == call.home])
-            take = Call(TAKE, home, NO_ARGUMENT, call.credentials, call.home, lease=self.tenure.lease)
-            self._own[self._write_through(take)] = lambda _: None
+            self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
+
+    def _note_made(self, call: Call, answer: bytes) -> None:
+        """A tree's top is made before the lease and changed seldom, but it is on the path of all that follows."""
+        if call.home in self._made:
+            self._made.remove(call.home)
+            self._wanted.append((call.home, call.credentials))
+        for obj in call.fresh:
+            if not call.lease and is_directory(obj) and status_of(answer) is nfsstat3.NFS3_OK:
+                self._made.append(obj)
+
+    def _take(self, only: tuple[tuple[int, str], ...], credentials: Credentials) -> None:
+        take = Call(TAKE, only, NO_ARGUMENT, credentials, only[0][0], lease=self.tenure.lease)
+        self._own[self._write_through(take)] = lambda _: None
 
     def _lease_ended(self, _completion: Completion) -> None:
         self._holding = 0
@@ -414,6 +448,9 @@ class Holder(Client):
         self.tenure.pause(self._now)
 
     def _go_on(self) -> None:
+        while self.tenure.lease and self._wanted:
+            obj, credentials = self._wanted.popleft()
+            self._take(((obj, type_of(obj)),), credentials)
         due = self.chain_due()
         if due is not None and due <= self._now:
             self._send_chain()
@@ -463,12 +500,35 @@ class Holder(Client):
     def _release(self, obstacle: QunfsError | None) -> None:
         """Send what has waited for the backlog.  If that is stuck, those who wait hear why."""
         waiting, self._held_back = self._held_back, []
-        for request in waiting:
+        for request in self._not_gathered_now(waiting) if waiting and self._mode is Mode.ASYNC else waiting:
             if obstacle is None:
                 self._forward(request)
             else:
                 self._sent[request.ticket] = request
                 self.completions.append(Completion(request.ticket, None, obstacle))
+
+    def _not_gathered_now(self, waiting: list[_Request]) -> list[_Request]:
+        """An update that has found the backlog full need not wait until that is empty."""
+        for request in waiting:
+            if request.is_update:
+                self._count_busy(request.calls[0], -1)
+        rest: list[_Request] = []
+        for request in waiting:
+            answer = self._gather_late(request.calls[0]) if request.is_update else None
+            if answer is not None:
+                self._answered.append(Completion(request.ticket, answer, None))
+                continue
+            rest.append(request)
+            if request.is_update:  # later ones on its objects stay behind it, and it behind earlier ones
+                self._count_busy(request.calls[0], 1)
+                request.after = max(request.after, self._last_entry_on(request.calls))
+        return rest
+
+    def _gather_late(self, call: Call) -> bytes | None:
+        only_if = call.only_if
+        if call.method == TAKE or self._names_a_loss(call) or not (only_if is None or only_if()):
+            return None
+        return self.gather_here(call, self._now)
 
 
 def _needs_receipts(call: Call) -> bool:

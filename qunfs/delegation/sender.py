@@ -28,6 +28,8 @@ RETRY_S: Final = 1.0
 _REFUSED: Final = "is now refused"
 DRAIN_S: Final = LEASE_S / 2
 """How long it may take to send the whole backlog.  After a recall, others do not wait much longer than a lease."""
+_FADING: Final = 0.75
+"""How much of a slow chain's time still counts after the next: one quick chain must not let the backlog swell."""
 
 
 class Sender:
@@ -47,8 +49,8 @@ class Sender:
         """Gets each file whose writes the replicas have refused to hear of."""
 
     def has_time(self, guess_s: float) -> bool:
-        """Whether the backlog may grow, if each chain takes as long as the last one, or at first as is guessed."""
-        return self._backlog.load * (self._chain_s or guess_s) < DRAIN_S * MEMBERS_MAX
+        """Whether the backlog may grow, if each chain takes as long as of late, or at first as is guessed."""
+        return self._backlog.load * (self._chain_s or guess_s) < DRAIN_S
 
     def due(self, is_awaited: bool) -> float | None:
         """When to send the next chain."""
@@ -75,7 +77,7 @@ class Sender:
 
     def ended(self, call: Call, completion: Completion, now: float) -> bool:
         """Take in the outcome of a chain; whether replicas have answered as the holder did."""
-        self._is_sending, self._chain_s = False, now - self._sent_at
+        self._is_sending, self._chain_s = False, max(now - self._sent_at, self._chain_s * _FADING)
         agrees, entries = self._take_in(call, completion, now), self._backlog.entries
         while entries and entries[0].is_barred:
             self._lose(entries[0].member, "its file has lost bytes", "is dropped")

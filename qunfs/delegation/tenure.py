@@ -28,7 +28,7 @@ CHECK_S: Final = 0.2
 IDLE_S: Final = 60.0
 """A lease that has served nothing for so long is given back."""
 UPDATES_BEFORE: Final = 16
-"""A mount that changes little has no use for a lease."""
+"""A mount that changes little has no use for a lease, unless it is to write back."""
 PAUSE_FIRST_S: Final = 10.0
 PAUSE_MAX_S: Final = 640.0
 """Without a lease after a recall, twice as long each time: mounts that share their files do better without."""
@@ -56,10 +56,10 @@ class Tenure:
         """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
         return bool(self.lease) and now < self._checked + LEASE_S and wall_ns < self._checked_ns + _LEASE_NS
 
-    def wants_lease(self, now: float) -> bool:
+    def wants_lease(self, now: float, writes_back: bool = False) -> bool:
         """Count an update without a lease; whether it is time for one."""
         self._updates += 1
-        return self._updates >= UPDATES_BEFORE and now >= self._not_before and not self.owed
+        return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
 
     def hold(self, credentials: Credentials) -> Running:
         """Open a lease and check it, until it is recalled, idle or ended."""

@@ -60,6 +60,10 @@ def wrote(obj: int, size: int, **more: int) -> Call:
     return _update("attr.setattr", (changes_of(sattr3(size=size, wrote=True, store=b"s" * 16, **more)), None), obj)
 
 
+def setattr_(obj: int, **new: int) -> Call:
+    return _update("attr.setattr", (changes_of(sattr3(**new)), None), obj)
+
+
 def touch(obj: int, mtime: int) -> Call:
     return _update("attr.setattr", (changes_of(sattr3(mtime=mtime)), None), obj)
 

@@ -40,7 +40,7 @@ class Stage(Harness):
     def holder(self, mode: Mode = Mode.WRITE_THROUGH) -> "Actor":
         """Client 1 with a lease, under which it has made DIR and, as "file" in that, FILE."""
         actor = Actor(self, 1, mode)
-        actor.get_busy()
+        actor.get_busy(1 if mode is Mode.ASYNC else 16)
         assert actor.do(mkdir(ROOT, b"dir", DIR)).ok
         assert actor.do(create(DIR, b"file", FILE)).ok
         actor.flush()

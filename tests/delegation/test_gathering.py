@@ -1,17 +1,20 @@
 """The rules of docs/internals/file-layer.md, "Write-back"."""
 
+from dataclasses import replace
+
 import pytest
 
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.errors import LocalError, NoRoom, WrongClock
+from qunfs.protocol.model.errors import LocalError, NoRoom, OutcomeUnknown, WrongClock
 from tests.delegation.calls import (
     DIR,
     FILE,
     NEIGHBOUR,
     NEW,
+    SERVERS,
     USER,
     by,
     chmod,
@@ -66,7 +69,48 @@ def test_gathered_updates_leave_together_and_in_order(stage: Stage, holder: Acto
 
 
 def test_the_backlog_is_bounded(holder: Actor) -> None:
-    assert sum(holder.knows(chmod(FILE, 0o600)) for _ in range(260)) == 256
+    assert sum(holder.knows(chmod((FILE, DIR)[count % 2], 0o700)) for count in range(520)) == 512
+
+
+def test_a_full_backlog_need_not_be_empty_first(stage: Stage, holder: Actor) -> None:
+    tickets = [holder.begin(create(DIR, b"%d" % number, file(2000 + number))) for number in range(514)]
+    assert [ticket in holder.completions for ticket in tickets[-3:]] == [True, False, False]
+    assert holder.reply(tickets[-1]).ok
+    assert len(holder.client.backlog.entries) > 500
+    assert holder.restart().do(lookup(DIR, b"513")).ok
+
+
+def test_updates_that_wait_keep_their_order(stage: Stage, holder: Actor) -> None:
+    for number in range(512):
+        holder.do(create(DIR, b"%d" % number, file(2000 + number)))
+    calls = (chmod(FILE, 0o400), setxattr(FILE, b"1"), chmod(FILE, 0o600))
+    statuses = [holder.reply(ticket).status for ticket in [holder.begin(call) for call in calls]]
+    assert statuses == [nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3_OK]
+
+
+def test_an_update_whose_locks_are_in_doubt_is_not_gathered_late(holder: Actor) -> None:
+    for number in range(512):
+        holder.do(create(DIR, b"%d" % number, file(2000 + number)))
+    ticket = holder.begin(replace(chmod(FILE, 0o600), only_if=lambda: False))
+    assert isinstance(holder.end(ticket).error, OutcomeUnknown)
+
+
+def test_a_distant_holder_unpacks_six_files_in_a_round_trip(stage: Stage) -> None:
+    """From the start of the mount, into directories of ten entries."""
+    holder = Actor(stage, 1, Mode.ASYNC)
+    holder.request_s, began = 0.01, stage.now
+    holder.do(mkdir(ROOT, b"top", DIR))
+    for number in range(300):
+        if number % 10 == 0:
+            calls = [mkdir(DIR, b"%d" % number, where := DIR + SERVERS * (number + 1))]
+        else:
+            new = file(number)
+            calls = [create(where, b"%d" % number, new), wrote(new, 9, mtime=5), chmod(new, 0o600), chmod(new, 0o644)]
+        for call in calls:
+            assert holder.do(call).ok
+            stage.wait(0.0003)
+    holder.flush()
+    assert (stage.now - began) / (holder.request_s + holder.reply_s) < 300 / 6 + 12
 
 
 @pytest.mark.parametrize(("round_trip_s", "users"), [(0.02, (USER, NEIGHBOUR)), (0.1, (USER, USER))])
@@ -79,6 +123,17 @@ def test_a_distant_holder_gathers_no_more_than_it_can_send(stage: Stage, round_t
     while holder.knows(by(users[count % 2], create(DIR, b"%d" % count, file(count)))):
         count += 1
     assert count > 16
+    assert stage.other.do(create(DIR, b"%d" % (count - 1))).status is nfsstat3.NFS3ERR_EXIST
+
+
+def test_one_quick_chain_does_not_let_the_backlog_swell(stage: Stage, holder: Actor) -> None:
+    for round_trip_s in (0.1, 0.001):
+        holder.request_s = round_trip_s
+        holder.do(chmod(FILE, 0o600))
+        holder.flush()
+    holder.request_s, count = 0.1, 0
+    while holder.knows(create(DIR, b"%d" % count, file(2000 + count))):
+        count += 1
     assert stage.other.do(create(DIR, b"%d" % (count - 1))).status is nfsstat3.NFS3ERR_EXIST
 
 

@@ -37,6 +37,12 @@ def test_a_lease_comes_after_16_updates(stage: Stage) -> None:
     assert mount.lease
 
 
+def test_a_mount_that_writes_back_opens_a_lease_at_once(stage: Stage) -> None:
+    mount = Actor(stage, 1, Mode.ASYNC)
+    mount.get_busy(1)
+    assert mount.lease
+
+
 def test_a_twin_waits_for_the_last_lease(stage: Stage) -> None:
     first = stage.holder()
     first.is_stopped = True

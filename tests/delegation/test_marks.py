@@ -2,10 +2,25 @@
 
 import pytest
 
+from qunfs.delegation.holder import Mode
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.lease import LeaseState, new_lease
-from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, by, chmod, create, lookup, remove, setxattr, stat, take
+from tests.delegation.calls import (
+    DIR,
+    FILE,
+    NEIGHBOUR,
+    NEW,
+    by,
+    chmod,
+    create,
+    lookup,
+    mkdir,
+    remove,
+    setxattr,
+    stat,
+    take,
+)
 from tests.delegation.stage import Actor, Stage
 
 
@@ -23,6 +38,17 @@ def test_an_object_is_taken_after_8_changes(stage: Stage) -> None:
         holder.do(chmod(NEW, 0o600))
         stage.wait(0.02)
     assert holder.knows(stat(NEW))
+
+
+@pytest.mark.parametrize("changed", ["before the lease", "under the lease", "never"])
+def test_a_directory_made_before_the_lease_is_taken_after_one_change(stage: Stage, changed: str) -> None:
+    mount = Actor(stage, 1, Mode.WRITE_THROUGH)
+    mount.do(mkdir(ROOT, b"dir", DIR))
+    for now in ("before the lease", "under the lease"):
+        if now == changed:
+            mount.do(create(DIR, b"new"))
+        mount.get_busy()
+    assert mount.knows(lookup(DIR, b"none")) == (changed != "never")
 
 
 @pytest.mark.parametrize("mode", [0o773, 0o775, 0o776])

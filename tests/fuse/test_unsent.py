@@ -79,6 +79,24 @@ def test_a_killed_mount_loses_nothing_and_leaves_nothing(site, holder, other):
     assert not any(path.exists() for path in needless)
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_folded_changes_arrive_as_they_were_shown(holder, other, is_killed):
+    path = holder.delegated() / "f"
+    with path.open("wb", buffering=0) as file:
+        file.write(b"12345")
+        os.utime(file.fileno(), ns=(1, 2))
+        os.fchown(file.fileno(), os.getuid(), os.getgid())
+        os.fchmod(file.fileno(), 0o640)
+    shown = path.stat()
+    assert holder.unsent() == 2
+    if is_killed:
+        holder.kill()
+        holder.start()
+    fsync(path.parent)
+    found = other.view(path).stat()
+    assert (found.st_size, found.st_mode, found.st_mtime_ns, found.st_ctime_ns) == (5, 0o100640, 2, shown.st_ctime_ns)
+
+
 def test_the_user_hears_of_what_a_killed_mount_has_left(site, holder, other):
     (holder.delegated() / "d").mkdir()
     holder.kill(detach=False)

@@ -134,6 +134,7 @@ class DelegationsWorld(FilesWorld):
             self.clock.after(4 * self.network.delay(), self.clients[place].cancel)
         self._pass(chance.choice((0.0, 0.002, 0.02, 0.031)))
         self.clients[place].go_on_alone(chance.choice((0, 3, 6)))
+        self._keep_changing(self.clients[place])
         holder = self.clients[place].client
         likelihood = 0.25 if holder.backlog.entries else 0.12 if holder.tenure.copies.has(work.tree.top) else 0.02
         if self._disturbances < DISTURBANCES_MAX and chance.random() < likelihood:
@@ -142,6 +143,15 @@ class DelegationsWorld(FilesWorld):
         if chance.random() < 0.85:
             self._await_answers(self.clients[place])
             self._pass(10 * self.network.weather.delay_s)  # for a lease to be opened, or an object taken
+
+    def _keep_changing(self, mount: Mount) -> None:
+        """As tar does with each file."""
+        files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
+        if files and self.chance.random() < 0.3:
+            file = self.chance.choice(files)
+            for _ in range(3):
+                mount.chmod(file)
+                self._pass(self.chance.choice((0.0, 0.0002, 0.031)))
 
     def _disturb(self, place: int, work: TreeWork) -> None:
         """Somebody works in a holder's directory, often just when that is in trouble."""

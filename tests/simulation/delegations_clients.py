@@ -5,22 +5,23 @@ from dataclasses import dataclass, field
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
-from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.backlog import _FOLDED, Backlog
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
 from qunfs.delegation.tenure import UPDATES_BEFORE
 from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import LEASE_TYPE, OPEN, RETURN, TAKE, new_lease, object_of, pass_for_all
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call, parse_operation_untrusted
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
 from tests.simulation.stalling import Stalling
-from tests.support.file_work import TreeWork
+from tests.support.file_work import Drawn, TreeWork
 
 if TYPE_CHECKING:
     from tests.simulation.delegations import DelegationsWorld
@@ -35,6 +36,10 @@ class HomeWork(TreeWork):
 
     def heard_of(self, objects: Iterable[int]) -> None:
         super().heard_of(obj for obj in objects if obj != ROOT)
+
+    def draw_chmod(self, file: int) -> Drawn:
+        mode = self.chance.randrange(0o1000)
+        return self._simple("setattr", (file, mode), lambda s: s.setattr(self.cred, file, sattr3(mode=mode)))
 
     def _somewhere(self) -> int:
         return self.tree.top if self.chance.random() < 0.5 else super()._somewhere()
@@ -51,7 +56,7 @@ class Folder:
     mode: Mode
     defers: bool
     """Whether attributes are gathered as those of open files are."""
-    work: TreeWork
+    work: HomeWork
     journal: MemoryJournal
     log: list[str] = field(default_factory=list)
 
@@ -71,7 +76,10 @@ class Mount(Stalling):
         self._updates: dict[int, Asked] = {}
         self._earlier: dict[int, list[Asked]] = {}
         """By ticket, the gathered updates that the replicas must have before they answer."""
-        self._answered_here: set[int] = set()
+        self._sent: set[int] = set()
+        self._held_back: set[int] = set()
+        """Both: the tickets that were so at the end of some event."""
+        folder.journal.on_record = self._journalled
         backlog = Backlog(folder.journal, folder.journal.records)
         world.seen["updates replayed"] += len(backlog.entries)
         world.meet([(object_of(new_lease(index, TAG, 0)), LEASE_TYPE)])
@@ -80,6 +88,12 @@ class Mount(Stalling):
 
     def idle(self) -> bool:
         return super().idle() and not self.client.backlog.entries and self._put_off is None
+
+    def _journalled(self, record: bytes) -> None:
+        fields = unpack(record)
+        if fields[0] == _FOLDED:
+            member = parse_operation_untrusted(unpack(fields[1])[1])
+            self.world.oracles.folded(self.client.backlog.entries[-1].member.version, member.version)
 
     # ---- faults
 
@@ -129,6 +143,10 @@ class Mount(Stalling):
             if not self.procedures():
                 self.burst(self.folder.work, 1)
 
+    def chmod(self, file: int) -> None:
+        if self._is_ready():
+            self.submit(self.folder.work.draw_chmod(file))
+
     def read(self, count: int) -> None:
         """Look at its own directory."""
         for _ in range(count):
@@ -163,12 +181,12 @@ class Mount(Stalling):
 
     def _begun(self, ticket: int, earlier: list[Asked]) -> int:
         self._earlier[ticket] = earlier
-        self._answered_here.add(ticket)  # unless it is still under way when this event is over
         return ticket
 
     def _settle(self) -> None:
         super()._settle()
-        self._answered_here.clear()
+        self._sent.update(self.client._sent)
+        self._held_back.update(request.ticket for request in self.client._held_back)
 
     def _complete(self, completion: Completion) -> None:
         oracles, ticket, index = self.world.oracles, completion.ticket, self.address.index
@@ -177,9 +195,10 @@ class Mount(Stalling):
             return
         if completion.error is None:
             asked, earlier = self._updates.pop(ticket, None), self._earlier.pop(ticket)
-            if ticket not in self._answered_here:
+            if ticket in self._sent:
                 oracles.check_sent(earlier)
             else:
+                self.world.seen["updates gathered late"] += ticket in self._held_back
                 oracles.check_lease(index, self.client.tenure.lease, GRACE_S / self._rate)
                 calls = [asked.call] if asked else self._running[ticket][2]
                 answers = [completion.result] if asked else [answer.value for answer in completion.result]

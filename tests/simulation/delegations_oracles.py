@@ -57,6 +57,8 @@ class Asked:
     """Others went ahead of its holder, so replicas may refuse it."""
     is_forgotten: bool = False
     """Its holder was killed when it had had to empty its journal."""
+    takes_in: "Asked | None" = None
+    """The update that was folded into it, and shares its fate."""
 
     def __str__(self) -> str:
         return f"update {self.call.version} ({self.call.method}) of c{self.client}"
@@ -92,6 +94,10 @@ class DelegationOracles(TreeOracles):
         asked.is_refused = not is_ok
         if is_ok:
             asked.acknowledged = max(self.asked)
+
+    def folded(self, first: int, second: int) -> None:
+        """A journal has the second update in the place of the first."""
+        self.asked[second].takes_in = self.asked[first]
 
     def owed(self, client: int | None = None) -> list[Asked]:
         """What is acknowledged and has not taken effect, of one client or of all."""
@@ -132,7 +138,8 @@ class DelegationOracles(TreeOracles):
             raise Violation(f"exactly once: replicas refuse an update of c{client}, whom nobody has overtaken")
         self.seen["names in conflict"] += conflicts
         self.check_sent(self.owed(client))
-        dropped = [str(asked) for asked in self.owed(client) if not asked.is_forgotten]
+        folded = [asked.takes_in for asked in self.asked.values()]
+        dropped = [str(asked) for asked in self.owed(client) if not asked.is_forgotten and asked not in folded]
         self.seen["updates dropped"] += len(dropped)
         if len(dropped) > lines:
             raise Violation(f"lost: {dropped} were dropped, and {lines} logged")
@@ -152,6 +159,8 @@ class DelegationOracles(TreeOracles):
                 self._took_effect(self.asked[member.version])
 
     def _took_effect(self, asked: Asked) -> None:
+        if asked.takes_in is not None:
+            self._took_effect(asked.takes_in)
         if asked.has_effect or asked.is_refused:
             raise Violation(f"exactly once: {asked} takes effect again, or after its refusal")
         for number, later in self.asked.items():

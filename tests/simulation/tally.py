@@ -44,6 +44,8 @@ _OF_DELEGATIONS: Final = (
     "answers from copies compared",
     "updates overtaken",
     "updates replayed",
+    "updates folded",
+    "updates gathered late",
     "journal failures",
     "cancellations",
     "stalls",

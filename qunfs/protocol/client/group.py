@@ -22,12 +22,12 @@ _LITTER_AT_ONCE: Final = 50
 """A twentieth of what replicas allow a client, whose name several processes may share."""
 
 
-def as_member(call: Call, wall_ns: int) -> Operation:
-    """A call as it travels in a group, which has the session and the sequence number for all."""
+def as_member(call: Call, wall_ns: int, lease: bytes = b"") -> Operation:
+    """A call as it travels in a group, which has the session and sequence number for all.  ``lease``: not its own."""
     ids, types = ids_and_types(call)
-    time = time_within(call.time, wall_ns)
+    time, lease = time_within(call.time, wall_ns), lease or call.lease
     return Operation(
-        ids, types, call.method, call.version, call.argument, call.credentials, time, call.home, lease=call.lease
+        ids, types, call.method, call.version, call.argument, call.credentials, time, call.home, lease=lease
     )
 
 

@@ -25,6 +25,8 @@ from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.protocol.model.removal import unpack_ids
 
 CLOCK_TRIES: Final = 3
+AHEAD_MAX_NS: Final = 1_000_000
+"""How far a member's time may be ahead of the clock: within one tick, each change adds a nanosecond to a ctime."""
 _NO_ROOM: Final = "the disks of the replicas are full: free space there"
 _CLOCK_DIGITS: Final = 20
 _QUICK_TRIES: Final = 2
@@ -235,7 +237,7 @@ def _operation(
     since: int,
     passes: bytes,
 ) -> Operation:
-    time = time_within(call.time, context.wall_ns())
+    time = _after_members(call, time_within(call.time, context.wall_ns()))
     session = call.session if call.sequence else context.identity.session
     return Operation(
         ids,
@@ -254,6 +256,15 @@ def _operation(
         since=since,
         lasting=call.sequence != 0,
     )
+
+
+def _after_members(call: Call, now: int) -> int:
+    """Replicas take no member's time that is later than its group's."""
+    time = now
+    for member in call.members:
+        if time < member.client_time <= now + AHEAD_MAX_NS:
+            time = member.client_time
+    return time
 
 
 def _with_new_time(context: ClientContext, call: Call, operation: Operation) -> Operation:

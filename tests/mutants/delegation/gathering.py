@@ -1,6 +1,6 @@
 """Broken rules of gathering, by their numbers."""
 
-from qunfs.delegation import conflicts, holder
+from qunfs.delegation import conflicts, holder, sender
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.delegation.sender import Sender
@@ -34,7 +34,7 @@ def chains_only_on_demand() -> None:
     wrap(Sender.due, lambda real, self, is_awaited: real(self, True) if is_awaited else None)
 
 
-@mutant("2: at most 256", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
+@mutant("2: at most 512", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
 def gathering_unbounded() -> None:
     """Any number of updates are outstanding."""
     holder.BACKLOG_MAX = 1 << 30
@@ -46,6 +46,24 @@ def gathering_unbounded() -> None:
 def backlog_outlasts_the_lease() -> None:
     """A healthy holder is overtaken on a slow network."""
     returns(Sender.has_time, True)
+
+
+@mutant("2: by recent chains", WHERE, f"{TESTS}::test_one_quick_chain_does_not_let_the_backlog_swell")
+def slow_chains_forgotten() -> None:
+    """Only the last chain's time counts."""
+    sender._FADING = 0.0
+
+
+@mutant("2: an update waits for room", WHERE, f"{TESTS}::test_a_full_backlog_need_not_be_empty_first")
+def full_backlog_drained() -> None:
+    """Programs stand still until all is sent."""
+    returns(Holder._gather_late, None)
+
+
+@mutant("2: updates that wait keep their order", WHERE, f"{TESTS}::test_updates_that_wait_keep_their_order")
+def waiting_updates_overtaken() -> None:
+    """An update is gathered past an earlier one of its object."""
+    returns(Holder._is_busy, False)
 
 
 @mutant("2: none while disks are full", WHERE, f"{TESTS}::test_nothing_is_gathered_while_disks_are_full")

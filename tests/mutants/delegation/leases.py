@@ -32,6 +32,12 @@ def lease_at_once() -> None:
     tenure.UPDATES_BEFORE = 1
 
 
+@mutant("2: at once for write-back", WHERE, f"{TESTS}::test_a_mount_that_writes_back_opens_a_lease_at_once")
+def write_back_begins_late() -> None:
+    """The first 16 updates wait for the replicas."""
+    wrap(Tenure.wants_lease, lambda real, self, now, writes_back=False: real(self, now))
+
+
 @mutant("2: the last lease is recalled first", WHERE, f"{TESTS}::test_a_twin_waits_for_the_last_lease")
 def last_lease_not_recalled() -> None:
     """A lease is opened while its predecessor is in use."""

@@ -29,6 +29,12 @@ def objects_taken_early() -> None:
     holder.TAKE_AFTER = 2
 
 
+@mutant("2: its own directories", WHERE, f"{TESTS}::test_a_directory_made_before_the_lease_is_taken_after_one_change")
+def own_directories_not_taken() -> None:
+    """The top of a tree stays with the replicas."""
+    returns(Holder._note_made, None)
+
+
 @mutant("2: taking needs permission", WHERE, f"{TESTS}::test_taking_needs_permission")
 def anybody_takes() -> None:
     """Taking reveals rows that the user may not read."""

@@ -1,0 +1,133 @@
+"""Queued SETATTRs that leave as one (docs/internals/file-layer.md, "Write-back")."""
+
+from random import Random
+
+import pytest
+
+from qunfs.delegation.holder import Mode
+from qunfs.protocol.model.operation import Call
+from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, by, chmod, create, setattr_, stat, touch, vain, wrote
+from tests.delegation.stage import Actor, Stage
+
+TAR = (wrote(FILE, 9, mtime=5), setattr_(FILE, uid=1000, gid=1000), chmod(FILE, 0o640))
+CUT = setattr_(FILE, size=2, store=b"s" * 16)
+
+
+@pytest.fixture
+def holder(stage: Stage) -> Actor:
+    return stage.holder(Mode.ASYNC)
+
+
+def gather(holder: Actor, *calls: Call) -> int:
+    """One after the other, as the clock goes on; how many entries the backlog has then."""
+    for call in calls:
+        holder.harness.wait(0.0001)
+        assert holder.knows(call)
+    return len(holder.client.backlog.entries)
+
+
+def attributes(actor: Actor, obj: int = FILE):
+    return actor.do(stat(obj)).attributes(obj)
+
+
+def ends_as_told(stage: Stage, holder: Actor) -> bool:
+    told = attributes(holder)
+    holder.flush()
+    return attributes(stage.other) == told and bool(holder.lease) and not holder.log
+
+
+@pytest.mark.parametrize("mode", [Mode.ASYNC, Mode.WRITE_THROUGH])
+def test_what_tar_sets_leaves_as_one_update(stage: Stage, mode: Mode) -> None:
+    holder = stage.holder(mode)
+    holder.client.deferred.append(FILE)
+    assert gather(holder, *TAR) == 1
+    assert ends_as_told(stage, holder)
+    found = attributes(stage.other)
+    assert (found.size, found.mtime, found.mode) == (9, 5, 0o640)
+
+
+def test_a_fold_may_leave_within_the_tick_of_its_changes(stage: Stage, holder: Actor) -> None:
+    assert all(map(holder.knows, TAR))
+    assert len(holder.client.backlog.entries) == 1
+    assert ends_as_told(stage, holder)
+
+
+def test_a_ctime_from_a_clock_that_is_ahead_stays_as_told(stage: Stage, holder: Actor) -> None:
+    holder.skew_s = 1
+    holder.do(chmod(FILE, 0o600))
+    holder.flush()
+    holder.skew_s = 0
+    gather(holder, *TAR)
+    assert ends_as_told(stage, holder)
+
+
+def test_a_fold_that_would_end_otherwise_is_not_made(stage: Stage, holder: Actor) -> None:
+    """A change of owner clears the set-id bits of a mode that comes with it."""
+    assert gather(holder, setattr_(FILE, uid=1000), chmod(FILE, 0o4755)) == 2
+    assert ends_as_told(stage, holder)
+
+
+def test_replicas_end_as_the_holder_has_told(stage: Stage, holder: Actor) -> None:
+    chance = Random(1)
+    holder.do(by(NEIGHBOUR, vain(DIR)))
+    calls = [*TAR, chmod(FILE, 0o6777), wrote(FILE, 3), touch(FILE, 7), setattr_(FILE, atime=8), CUT]
+    calls += [setattr_(FILE), by(NEIGHBOUR, wrote(FILE, 20))]
+    for _ in range(60):
+        gather(holder, *chance.choices(calls, k=4))
+        assert ends_as_told(stage, holder)
+    assert holder.counters["updates folded"] > 30
+
+
+def test_no_update_is_folded_past_another(holder: Actor) -> None:
+    assert gather(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
+
+
+def test_nothing_is_folded_into_a_chain_that_has_left(stage: Stage, holder: Actor) -> None:
+    gather(holder, chmod(FILE, 0o600))
+    chains = holder.counters["chains"]
+    stage.until(lambda: holder.counters["chains"] > chains)
+    gather(holder, chmod(FILE, 0o640))
+    assert ends_as_told(stage, holder)
+
+
+@pytest.mark.parametrize("killed_after_s", [0.0, 0.0299, 0.0305, 0.05])
+def test_the_next_mount_sends_a_fold_once(stage: Stage, holder: Actor, killed_after_s: float) -> None:
+    gather(holder, *TAR, create(DIR, b"new"), wrote(NEW, 1), wrote(NEW, 2))
+    told = [attributes(holder, obj) for obj in (FILE, NEW, DIR)]
+    stage.wait(killed_after_s)
+    successor = holder.restart()
+    successor.flush()
+    assert [attributes(stage.other, obj) for obj in (FILE, NEW, DIR)] == told
+    assert not successor.log
+
+
+def test_what_the_journal_refuses_is_not_folded(stage: Stage, holder: Actor) -> None:
+    gather(holder, chmod(FILE, 0o600))
+    stage.wait(0.0001)
+    failures = [True]
+    holder.journal.fails = lambda _: bool(failures) and failures.pop()
+    assert not holder.knows(chmod(FILE, 0o640))
+
+
+def overtaken(stage: Stage, holder: Actor, theirs: Call) -> int:
+    """How many refusals the next mount reports."""
+    holder.is_stopped = True
+    assert stage.other.do(theirs).ok
+    successor = holder.restart()
+    successor.flush()
+    return successor.client.sender.refused
+
+
+def test_a_late_fold_brings_its_size_and_undoes_nothing(stage: Stage, holder: Actor) -> None:
+    assert gather(holder, *TAR) == 1
+    assert overtaken(stage, holder, chmod(FILE, 0o600)) == 1
+    found = attributes(stage.other)
+    assert (found.size, found.mtime, found.mode) == (9, 5, 0o600)
+
+
+@pytest.mark.parametrize("mine", [CUT, setattr_(FILE, atime=1)], ids=["size", "atime"])
+def test_a_late_commit_takes_nothing_along_that_would_undo(stage: Stage, holder: Actor, mine: Call) -> None:
+    gather(holder, wrote(FILE, 9), mine)
+    assert overtaken(stage, holder, setattr_(FILE, atime=7)) == 1
+    found = attributes(stage.other)
+    assert (found.size, found.atime) == (9, 7)

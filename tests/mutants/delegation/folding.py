@@ -1,0 +1,60 @@
+"""Broken rules of folding."""
+
+from qunfs.delegation import folding
+from qunfs.delegation.backlog import Backlog
+from qunfs.protocol.client import update
+from qunfs.protocol.store.interface import Overlay
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/file-layer.md, write-back"
+TESTS = "tests/delegation/test_folding.py"
+
+
+class _LikeAny(bytes):
+    __hash__ = bytes.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return True
+
+
+@mutant("9: SETATTRs are folded", WHERE, f"{TESTS}::test_what_tar_sets_leaves_as_one_update")
+def nothing_folded() -> None:
+    """Replicas run each of them."""
+    returns(folding.folded, None)
+
+
+@mutant("9: only with the same end", WHERE, f"{TESTS}::test_a_fold_that_would_end_otherwise_is_not_made")
+def folds_unchecked() -> None:
+    """Replicas end with other attributes than the holder has told."""
+    wrap(Overlay.get, lambda real, self, key: _LikeAny(real(self, key)), inside=folding.folded)
+
+
+@mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_fold_may_leave_within_the_tick_of_its_changes")
+def chains_older_than_members() -> None:
+    """Replicas give a fold the time of its chain."""
+    replace(update._after_members, lambda call, now: now)
+
+
+@mutant("9: the same ctime", WHERE, f"{TESTS}::test_a_ctime_from_a_clock_that_is_ahead_stays_as_told")
+def future_ctimes_folded() -> None:
+    """A fold has a time that its chain cannot have."""
+    returns(folding._is_in_future, False)
+
+
+@mutant("9: only what has not left", WHERE, f"{TESTS}::test_nothing_is_folded_into_a_chain_that_has_left")
+def sent_updates_folded() -> None:
+    """An update counts as done with a chain that lacked it."""
+    replace(Backlog.last_unsent, lambda self: self.entries[-1] if self.entries else None)
+
+
+@mutant("9: folds are journalled", WHERE, f"{TESTS}::test_the_next_mount_sends_a_fold_once")
+def folds_not_journalled() -> None:
+    """A killed mount loses the later update."""
+    returns(Backlog._record, True, inside=Backlog.fold)
+
+
+@mutant("9: late commits undo nothing", WHERE, f"{TESTS}::test_a_late_commit_takes_nothing_along_that_would_undo")
+def anything_goes_with_writes() -> None:
+    """A truncation or an atime passes a failed guard."""
+    returns(folding._may_go_with_writes, True)
