@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 import msgpack
 
 from qunfs.delegation.commits import NEVER, stamped
+from qunfs.objects.revocations import unless_revoked
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
@@ -40,7 +41,19 @@ class Journal(Protocol):
 class Entry:
     """A gathered update; ``answer`` is what its caller was told, if that is known."""
 
-    __slots__ = ("answer", "before", "blocks", "fresh", "is_barred", "is_held", "load", "member", "mtime", "since")
+    __slots__ = (
+        "answer",
+        "before",
+        "blocks",
+        "fresh",
+        "guard",
+        "is_barred",
+        "is_held",
+        "load",
+        "member",
+        "mtime",
+        "since",
+    )
 
     def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
         self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
@@ -48,6 +61,8 @@ class Entry:
         """1 if it is likely to begin a chain."""
         self.before: bytes | None = None
         """Of a SETATTR that this mount has gathered: the attributes that it found."""
+        self.guard = b""
+        """Of the claims under which it was made."""
         self.is_barred = False
         """Whether it is to be dropped at its turn."""
         self.mtime: int | None = None
@@ -56,6 +71,11 @@ class Entry:
         """Of a commit: the new ones, sealed, by name."""
         self.is_held = False
         """Whether it may not leave before they are stored."""
+
+    @property
+    def sent(self) -> Operation:
+        """As a chain has it."""
+        return unless_revoked(self.guard, self.member)
 
     def carry(self, blocks: dict[bytes, bytes]) -> None:
         """Have a commit wait for its blocks."""
@@ -105,7 +125,7 @@ class Backlog:
         """Take an update for n servers, unless the journal cannot keep it."""
         if not self._record(_record_of(entry)):
             return False
-        last, member = self.last_unsent(), entry.member
+        last, member = self.last_unsent(), entry.sent
         if last is None or not (_travel_together(last.member, member, n) and self._tail.add(member, entry.fresh)):
             self._tail, entry.load = Group(), 1
             self._tail.add(member, entry.fresh)
@@ -149,7 +169,7 @@ class Backlog:
             if (
                 entry.is_barred
                 or entry.is_held
-                or not (_travel_together(first, entry.member, n) and group.add(entry.member, entry.fresh))
+                or not (_travel_together(first, entry.member, n) and group.add(entry.sent, entry.fresh))
             ):
                 break
         self._sequence += 1
@@ -162,7 +182,7 @@ class Backlog:
     def _same_chain(self, session: bytes, sequence: int, length: int) -> Call:
         group = Group()
         for place in range(length):
-            group.add(self.entries[place].member, self.entries[place].fresh)
+            group.add(self.entries[place].sent, self.entries[place].fresh)
         return group.call(CHAIN, session, sequence)
 
     def _do_without_journal(self) -> bool:
@@ -212,12 +232,16 @@ def _entry_of(fields: list[Any]) -> Entry:
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:
         entry.carry(fields[4])
+    elif len(fields) > 4:
+        entry.guard = fields[4]
     return entry
 
 
 def _record_of(entry: Entry) -> bytes:
     if entry.blocks is not None:
         return pack((_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks))
+    if entry.guard:
+        return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime, entry.guard))
     if entry.mtime is None:
         return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
     return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime))

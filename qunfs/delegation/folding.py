@@ -26,6 +26,8 @@ def folded(first: Entry, second: Entry, method: Method, view: Overlay, wall_ns: 
     before, after, one, other = first.before, view.get(ATTRIBUTES_ROW), first.member, second.member
     if before is None or after is None or second.before is None or not _are_alike(one, other):
         return None
+    if first.guard != second.guard:
+        return None
     early, late = _changes_of(one), _changes_of(other)
     if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
         return None
@@ -52,6 +54,7 @@ def folded(first: Entry, second: Entry, method: Method, view: Overlay, wall_ns: 
         return None
     entry = Entry(member, first.fresh, run.answer, first.since, first.load)
     entry.before, entry.mtime = before, seen.mtime if early.wrote or late.wrote else None
+    entry.guard = first.guard
     return entry
 
 

@@ -23,6 +23,7 @@ from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
 from qunfs.objects.ids import is_directory, type_of
 from qunfs.objects.locks import LOCK
 from qunfs.objects.receipts import ONCE
+from qunfs.objects.revocations import GUARDED
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
@@ -283,7 +284,7 @@ class Holder(Client):
             entry.before = row if call.method == SETATTR else None
         if blocks is not None:
             entry.carry(blocks)
-        if run.code is not Code.OK or len(entry.member.wire) > BYTES_MAX or not self._keep(entry, method, views):
+        if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, method, views):
             return None
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
@@ -525,8 +526,7 @@ class Holder(Client):
         return rest
 
     def _gather_late(self, call: Call) -> bytes | None:
-        only_if = call.only_if
-        if call.method == TAKE or self._names_a_loss(call) or not (only_if is None or only_if()):
+        if call.method == TAKE or self._names_a_loss(call):
             return None
         return self.gather_here(call, self._now)
 
@@ -539,6 +539,14 @@ def _needs_receipts(call: Call) -> bool:
 def _names_blocks(call: Call) -> bool:
     """Sent from a journal days later without its blocks, it could name some that are gone."""
     return call.method == COMMIT or call.method == PUSH
+
+
+def _may_wait(entry: Entry, call: Call) -> bool:
+    """Whether it fits into a chain, with a guard that keeps it from outliving the locks of its user."""
+    if call.only_if is not None and not call.only_if():
+        return False
+    entry.guard = b"" if call.guard is None else call.guard()
+    return (not entry.guard or call.method in GUARDED) and len(entry.sent.wire) <= BYTES_MAX
 
 
 def _has_no_guard(call: Call) -> bool:

@@ -95,8 +95,8 @@ class Sender:
         self.obstacle = None
         if error is not None:
             fate = "may not have taken effect" if isinstance(error, OutcomeUnknown) else _REFUSED
-            for member in call.members:
-                self._lose(member, str(error), fate)
+            for place in range(len(call.members)):
+                self._lose(backlog.entries[place].member, str(error), fate)
             backlog.finish(len(call.members))
             return False
         count, digest, refusal = msgpack.unpackb(completion.result)

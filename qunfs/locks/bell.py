@@ -24,6 +24,8 @@ class Bell:
         self._claims, self._runtime, self._rung = claims, runtime, rung
         self.heard = runtime.now()
         """All rings from before this have been told."""
+        self.revoked = 0
+        """At least so many claims of its client have been."""
         self._total = _NOTHING_HEARD
         self._eager_until = 0.0
         self._is_listening = False
@@ -57,7 +59,7 @@ class Bell:
         self._rung(rings.files, rings.is_all)
         if rings.files and self._total != _NOTHING_HEARD:
             self._eager_until = sent.monotonic + EAGER_FOR_S
-        self._total = rings.total
+        self._total, self.revoked = rings.total, rings.revoked
         self._renew(sent)
 
     def _renew(self, sent: Moment) -> None:

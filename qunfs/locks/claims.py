@@ -8,10 +8,12 @@ import msgpack
 
 from qunfs.delegation.copies import split_report
 from qunfs.locks.ranges import Span
+from qunfs.objects.annex import IN_ANNEX
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import type_of
-from qunfs.objects.locks import ASK, HEAR, LOOK, PUBLISH, REVOKE, badge_of, bell_of, client_of
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.objects.lock_names import annex_of, badge_of, bell_of, client_of, ledger_of
+from qunfs.objects.locks import ASK, HEAR, LABEL_BYTES_MAX, LOOK, PUBLISH, REVOKE
+from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials, QueryUpdate
 from qunfs.protocol.model.packing import pack
@@ -61,20 +63,26 @@ class Rings(NamedTuple):
 
 
 class Claims:
-    """For one client."""
+    """For one client.  Those of a removed file do not change; see :class:`LastingClaims`."""
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
+
+    def lasting(self) -> "LastingClaims":
+        return LastingClaims(self._core, self._client)
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[View]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
         return [_view(answer.value) for answer in await self._core.query(*calls)]
 
+    async def look(self, obj: int, who: Credentials) -> View:
+        return (await self.look_at([obj], who))[0]
+
     async def publish(
         self, obj: int, claim: Claim, who: Credentials, *, is_new: bool = False, is_greedy: bool = False
     ) -> View:
         spans = (claim.held, claim.wanted, claim.queued)
-        argument = (claim.name, is_new, is_greedy, claim.answered, claim.is_exact, claim.label.encode(), *spans)
+        argument = (claim.name, is_new, is_greedy, claim.answered, claim.is_exact, _label(claim.label), *spans)
         return await self._update(PUBLISH, obj, argument, who, lease=badge_of(self._client))
 
     async def ask(self, obj: int, claim: Claim, who: Credentials) -> int:
@@ -84,10 +92,11 @@ class Claims:
 
     async def question(self, obj: int, claim: Claim, who: Credentials) -> View:
         """The same with all that the replicas say."""
-        return await self._update(ASK, obj, claim.name, who, bell_of(claim.client))
+        return await self._update(ASK, obj, claim.name, who, (bell_of(claim.client),))
 
     async def revoke(self, obj: int, claim: Claim, who: Credentials, unless_answered: int = 0) -> View:
-        return await self._update(REVOKE, obj, (claim.name, unless_answered), who, bell_of(claim.client))
+        beside = (bell_of(claim.client), ledger_of(claim.client))
+        return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
 
     async def hear(self, total: int, who: Credentials) -> Rings:
         """The rings of this client's bell since it had so many."""
@@ -95,20 +104,56 @@ class Claims:
         return Rings(*msgpack.unpackb(answer.value))
 
     async def _update(
-        self, method: str, obj: int, argument: object, who: Credentials, bell: int = 0, lease: bytes = b""
+        self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = (), lease: bytes = b""
     ) -> View:
         """In the owner's name if need be: a descriptor outlasts a chmod."""
-        objects = ((obj, type_of(obj)), *[(bell, LEASE_TYPE)] * bool(bell))
-
-        async def attempt(credentials: Credentials) -> View:
-            answer = await self._core.update(Call(method, objects, pack(argument), credentials, obj, lease=lease))
-            return _view(split_report(answer)[0])
-
-        view = await attempt(who)
+        objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
+        view = await self._send(Call(method, objects, pack(argument), who, obj, lease=lease))
         if view.status is nfsstat3.NFS3ERR_ACCES:
             with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-                return await attempt(view.owner)
+                return await self._send(Call(method, objects, pack(argument), view.owner, obj, lease=lease))
         return view
+
+    async def _send(self, call: Call) -> View:
+        return _view(split_report(await self._core.update(call))[0])
+
+
+class LastingClaims(Claims):
+    """Of one file, which it follows into its annex.  No status is STALE.  Raises NoRoom while that is full."""
+
+    _is_listed = False
+    """Whether the annex had the file at the last operation."""
+
+    async def look(self, obj: int, who: Credentials) -> View:
+        last = None if self._is_listed else await super().look(obj, who)
+        if last is not None and last.status is not nfsstat3.NFS3ERR_STALE:
+            return last
+        call = Call(IN_ANNEX + LOOK, ((annex_of(obj), LEASE_TYPE),), pack((obj, b"", None)), who)
+        view = _view((await self._core.query(call))[0].value)
+        self._is_listed = view.status is nfsstat3.NFS3_OK
+        if self._is_listed:
+            return view
+        return await self.look(obj, who) if last is None else last._replace(status=nfsstat3.NFS3_OK)
+
+    async def _update(
+        self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = (), lease: bytes = b""
+    ) -> View:
+        last = None if self._is_listed else await super()._update(method, obj, argument, who, beside, lease)
+        if last is not None and last.status is not nfsstat3.NFS3ERR_STALE:
+            return last
+        rows = b"" if last is None else pack([(*one[:4], _label(one.label), *one[5:]) for one in last.claims])
+        annex = annex_of(obj)
+        objects = tuple((other, LEASE_TYPE) for other in (*beside, annex))
+        view = await self._send(Call(IN_ANNEX + method, objects, pack((obj, rows, argument)), who, annex, lease=lease))
+        if view.status is nfsstat3.NFS3ERR_DQUOT:
+            raise NoRoom("too many files are locked that have been removed")
+        self._is_listed = view.status is not nfsstat3.NFS3ERR_STALE
+        return view if self._is_listed else await self._update(method, obj, argument, who, beside, lease)
+
+
+def _label(text: str) -> bytes:
+    """As much of it as a claim can have."""
+    return text.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore").encode()
 
 
 def _view(answer: bytes) -> View:

@@ -22,10 +22,3 @@ class LockLost(OSError):
 
     def __init__(self) -> None:
         super().__init__(errno.EIO, "a lock of this user is lost: end its program, or have it unlock")
-
-
-class FileRemoved(OSError):
-    """Nobody can arbitrate any more."""
-
-    def __init__(self) -> None:
-        super().__init__(errno.ESTALE, "the file is removed, and may be locked elsewhere: open its name again")

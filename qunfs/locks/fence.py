@@ -2,16 +2,27 @@
 
 import dataclasses
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 import msgpack
 
 from qunfs.locks.errors import LockLost
 from qunfs.locks.locker import Locker
+from qunfs.locks.ranges import Lock
 from qunfs.objects.locks import FENCED, NO_CLAIM, SETATTR, UNDER
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.operation import Answer, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
+
+
+@dataclasses.dataclass(eq=False, slots=True)
+class _Flight:
+    """An update under way."""
+
+    call: Call
+    is_lost: bool = False
+    """Whether its user has lost a lock meanwhile, which may be unlocked by now."""
 
 
 class Fence:
@@ -19,6 +30,8 @@ class Fence:
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:
         self._core, self._locker = core, locker
+        self._flights: set[_Flight] = set()
+        locker.on_lost.append(self._lost)
 
     def query(self, *calls: Call) -> Coroutine[Any, Any, list[Answer]]:
         return self._core.query(*calls)
@@ -27,39 +40,50 @@ class Fence:
         """Raises LockLost too.  An update of another file that was under way may have taken effect then."""
         return self._guarded(call) if self._locker.keepers else self._core.update(call)
 
+    def _lost(self, locks: list[Lock]) -> None:
+        users = {lock.uid for lock in locks}
+        for flight in self._flights:
+            flight.is_lost |= flight.call.credentials.uid in users
+
     async def _guarded(self, call: Call) -> bytes:
-        locker, uid = self._locker, call.credentials.uid
-        losses = locker.losses[uid]
+        self._flights.add(flight := _Flight(call))
+        try:
+            return await self._send(flight)
+        finally:
+            self._flights.remove(flight)
+
+    async def _send(self, flight: _Flight) -> bytes:
+        call = flight.call
         while True:
-            await self._admit(call, losses)
+            await self._admit(flight)
             name = self._name_for(call)
             try:
-                answer = await self._core.update(self._held_back(call, losses) if name is None else _under(name, call))
+                answer = await self._core.update(self._held_back(flight) if name is None else _under(name, call))
             except OutcomeUnknown:
-                await self._admit(call, losses)
+                await self._admit(flight)
                 raise
             if answer != NO_CLAIM:
-                await self._admit(call, losses)
+                await self._admit(flight)
                 return answer
             if self._name_for(call) == name:  # or else it was given back meanwhile
-                locker.keepers[call.home].lose()
+                self._locker.keepers[call.home].lose()
                 raise LockLost
 
-    def _held_back(self, call: Call, losses: int) -> Call:
-        """No replica checks a claim for it, so the core must not try it again after an outage that has cost one."""
-        locker, uid = self._locker, call.credentials.uid
+    def _held_back(self, flight: _Flight) -> Call:
+        """It names no claim, so the core must not try it again after an outage, nor queue it without a guard."""
+        locker, call, uid = self._locker, flight.call, flight.call.credentials.uid
 
         def is_admitted() -> bool:
             try:
-                return locker.admits(uid, call.home) and locker.losses[uid] == losses
+                return locker.admits(uid, call.home) and not flight.is_lost
             except LockLost:
                 return False
 
-        return dataclasses.replace(call, only_if=is_admitted)
+        return dataclasses.replace(call, only_if=is_admitted, guard=partial(locker.guard, uid))
 
-    async def _admit(self, call: Call, losses: int) -> None:
-        await self._locker.admit(call.credentials.uid, call.home)
-        if self._locker.losses[call.credentials.uid] != losses:
+    async def _admit(self, flight: _Flight) -> None:
+        await self._locker.admit(flight.call.credentials.uid, flight.call.home)
+        if flight.is_lost:
             raise LockLost
 
     def _name_for(self, call: Call) -> bytes | None:

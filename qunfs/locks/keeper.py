@@ -8,18 +8,18 @@ owners hold already.  So a claim that was made of the table at some moment cover
 import contextlib
 import math
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from qunfs.locks.bell import RELY_S, Bell
-from qunfs.locks.claims import Claim, Claims, View
-from qunfs.locks.errors import FileRemoved, LockLost, NoLocks
-from qunfs.locks.probes import Probes, is_confirmed
-from qunfs.locks.ranges import EVERYTHING, Kind, Lock, Span, covers, distinct, in_the_way, including
-from qunfs.locks.surroundings import Cached, Moment, Runtime
+from qunfs.locks.claims import Claim, View
+from qunfs.locks.errors import LockLost, NoLocks
+from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including
+from qunfs.locks.reliance import Reliance, Sight
+from qunfs.locks.rivals import Rivals
+from qunfs.locks.shared import Shared
+from qunfs.locks.surroundings import Moment
 from qunfs.locks.table import Request, Table
 from qunfs.objects.codes import nfsstat3
-from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
+from qunfs.objects.locks import HELD_MAX, WANTED_MAX
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
@@ -29,47 +29,14 @@ COMPANY_S: Final = 2.0
 """How long after meeting another locker one claims only what is needed."""
 BUSY_S: Final = 2.0
 """How often a holder answers that is busy committing or refreshing."""
+RENEW_S: Final = 300.0
+"""How often a claim is published at least.  That takes it to the annex before its removed file is buried."""
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.1
 RETRY_S: Final = 1.0
 _POLL_GROWTH: Final = 1.3
 
-_FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
-_TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
-
-
-@dataclass(slots=True)
-class Shared:
-    """What the keepers of one locker have in common."""
-
-    claims: Claims
-    runtime: Runtime
-    cached: Cached
-    bell: Bell
-    label: str
-    new_name: Callable[[], bytes]
-    is_predecessor: Callable[[Claim], bool]
-    has_room: Callable[[], bool]
-    """For another claim that outlasts its locks."""
-    on_loss: Callable[["Keeper", list[Lock]], None]
-    keeps_removed: bool = False
-    """Whether the front end goes on with a copy of its own when an open file is removed."""
-    is_closing: bool = False
-    keeps_held: bool = False
-    """Whether a locker that closes leaves what its owners hold to the next run."""
-    in_grace: bool = False
-    """Whether the claims of the locker's last run are kept for reclaiming."""
-    troubled: set["Keeper"] = field(default_factory=set)
-    """At least those that have a ring to look into, or a loss."""
-
-
-class _Sight(NamedTuple):
-    """Of an operation: when it was sent, the rings until then, and the questions that it has shown."""
-
-    sent: Moment
-    rings: int
-    asked: int
 
 
 class Keeper:
@@ -87,19 +54,17 @@ class Keeper:
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
         """The last user for whom the replicas have let this client act."""
-        self._others: Sequence[Claim] = ()
-        self._probes = Probes()
+        self._claims, self._rivals = shared.claims.lasting(), Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
         """Of the claim: spans that owners have had their turn with."""
-        self._is_alone = self._is_greedy = self._is_removed = self._is_full = False
+        self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
         self._discards = 0
         """How many are due."""
-        self._sight: _Sight | None = None
-        self._confirmed = self._runtime.now()
-        self._rings = self._rings_answered = 0
-        self._used, self._company = self._confirmed.monotonic, -math.inf
+        self._renewed = self._runtime.now()
+        self._reliance = Reliance(shared.bell, self._renewed)
+        self._used, self._company = self._renewed.monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
         self._wake = self._runtime.signal()
 
@@ -115,7 +80,7 @@ class Keeper:
     def take_at_once(self, lock: Lock, who: Credentials) -> bool:
         """What :meth:`add` comes to if all is quiet; otherwise False.  The lock has its user already."""
         table, now = self.table, self._runtime.now()
-        if not self._is_quiet() or not self.is_reliable(now) or (table.held and table.obstacle(lock) is not None):
+        if not self._is_quiet() or not self._reliance.holds(now) or (table.held and table.obstacle(lock) is not None):
             return False
         self._who, self._used = who, now.monotonic
         self.users.add(lock.uid)
@@ -131,8 +96,7 @@ class Keeper:
 
     def _is_quiet(self) -> bool:
         table = self.table
-        is_busy = self._is_removed or self._discards or table.requests or table.offers or table.lost
-        return self._is_alone and not is_busy
+        return self._is_alone and not (self._discards or table.requests or table.offers or table.lost)
 
     def changed(self) -> None:
         """After any change of the table."""
@@ -140,7 +104,7 @@ class Keeper:
         self._used = now.monotonic
         if self.table.requests:
             self._serve((EVERYTHING,) if self._is_alone else self.table.spans(), now)
-        if not self._is_alone or self._is_removed:
+        if not self._is_alone:
             self.wake()
 
     def wake(self) -> None:
@@ -148,17 +112,16 @@ class Keeper:
 
     def ring(self) -> None:
         """Somebody may have asked since the bell was last heard."""
-        self._confirmed = self._since()
-        self._rings += 1
-        self._shared.troubled.add(self)
+        self._reliance.ring()
+        self._shared.troubled.add(self.obj)
         self.wake()
 
     def is_reliable(self, now: Moment) -> bool:
         """Whether no correct client can have revoked the claim."""
-        return self._is_removed or self._since().is_within(RELY_S, now)
+        return self._reliance.holds(now)
 
     def is_troubled(self) -> bool:
-        return self._is_rung() or bool(self.table.lost) or self.is_discarding()
+        return self._reliance.is_rung() or bool(self.table.lost) or self.is_discarding()
 
     def is_discarding(self) -> bool:
         return self._discards > 0
@@ -171,7 +134,7 @@ class Keeper:
 
     def fence(self) -> bytes | None:
         """The name that changes of the file's contents must show."""
-        return self.claim.name if self.claim is not None and self.users and not self._is_removed else None
+        return self.claim.name if self.claim is not None and self.users else None
 
     def lose(self) -> None:
         """The claim is revoked, or cannot be kept."""
@@ -179,8 +142,8 @@ class Keeper:
         if self.users:
             self._doom({lock.uid for lock in lost})
         self._must_withdraw, self._is_alone, self._inherited = self.claim is not None, False, ()
-        self._shared.troubled.add(self)
-        self._shared.on_loss(self, lost)
+        self._shared.troubled.add(self.obj)
+        self._shared.on_loss(lost)
         self.wake()
 
     def forgive(self, users: set[int]) -> None:
@@ -193,14 +156,7 @@ class Keeper:
         self._spares_file = spare_file and (self._spares_file or not self._discards)
         self.losers |= users
         self._discards += 1
-        self._shared.troubled.add(self)
-
-    def _is_rung(self) -> bool:
-        return self._rings_answered < self._rings
-
-    def _since(self) -> Moment:
-        """The bell speaks only for claims whose rings are all answered."""
-        return self._confirmed if self._is_rung() else max(self._confirmed, self._shared.bell.heard)
+        self._shared.troubled.add(self.obj)
 
     def _serve(self, claimed: Sequence[Span], now: Moment) -> None:
         """Answer the requests that the table decides, given spans that are claimed and fresh."""
@@ -238,7 +194,7 @@ class Keeper:
             except QunfsError as error:
                 self._refuse(self._free_requests(), NoLocks(f"no lock can be had ({error}); {_REMEDY}"))
                 self._who = self._vouched
-                if self.claim is not None or self._is_rung():
+                if self.claim is not None or self._reliance.is_rung():
                     await self._runtime.signal().wait(RETRY_S)
                 continue
             if may_pause and not self._is_over():
@@ -247,10 +203,10 @@ class Keeper:
     def _is_over(self) -> bool:
         if self.is_discarding():
             return False
-        if self.claim is not None and not self._is_removed:
+        if self.claim is not None:
             return self._shared.keeps_held and not self._is_outdated()
-        lingers = self._has_company() or (self._is_removed and not self._is_unused_for(COMPANY_S))
-        return self._shared.is_closing or (self.table.is_empty() and not lingers and not self._is_rung())
+        is_needed = not self.table.is_empty() or self._has_company() or self._reliance.is_rung()
+        return self._shared.is_closing or not is_needed
 
     def _has_company(self) -> bool:
         return self._runtime.now().monotonic < self._company + COMPANY_S
@@ -262,7 +218,7 @@ class Keeper:
         if self._free_requests():
             self._poll_s = min(POLL_MAX_S, self._poll_s * _POLL_GROWTH)
             return self._poll_s
-        return COMPANY_S if self.claim is None or self._is_removed else IDLE_S / 4
+        return COMPANY_S if self.claim is None else IDLE_S / 4
 
     def _free_requests(self) -> list[Request]:
         """Those that no owner here holds up."""
@@ -279,19 +235,19 @@ class Keeper:
             await self._discard()
             return False
         requests = self._free_requests()
-        if not self._is_removed and self._must_look(requests):
-            await self._do(self._look())
-        if not self._is_removed and self._is_outdated():
+        if self.claim is not None and not self._renewed.is_within(RENEW_S, self._runtime.now()):
+            self.ring()  # after an outage, the bell does not tell what has become of a buried file
+            await self._do(self._claims.publish(self.obj, self.claim, self._who), self.claim)
+        if self._must_look(requests):
+            await self._do(self._claims.look(self.obj, self._who))
+        if self._is_outdated():
             await self._publish()
-        if self._is_removed:
-            await self._serve_removed()
-            return True
         has_acted = await self._meet_others([request for request in requests if not request.is_done])
-        return not has_acted and (self._is_full or not self._is_outdated())
+        return not has_acted and (self._rivals.leave_no_room or not self._is_outdated())
 
     def _must_look(self, requests: Sequence[Request]) -> bool:
         may_inherit = self._shared.in_grace and self.claim is None
-        return self._is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
+        return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
 
     async def _discard(self) -> None:
         due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
@@ -315,7 +271,7 @@ class Keeper:
         if self._must_withdraw or self._shared.is_closing:
             return ()
         requests = [one for one in self._free_requests() if not one.is_test and not one.reclaims]
-        requests.sort(key=lambda one: (bool(self._blockers(one)), one.waits))
+        requests.sort(key=lambda one: (bool(self._rivals.blocking(one)), one.waits))
         return distinct(one.lock.span for one in requests)[:WANTED_MAX]
 
     def _is_outdated(self) -> bool:
@@ -339,9 +295,9 @@ class Keeper:
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued)
         self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held
-        publishing = shared.claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
+        publishing = self._claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
         view = await self._do(publishing, claim)
-        self._is_full = view.status is nfsstat3.NFS3ERR_NOSPC
+        self._rivals.leave_no_room = view.status is nfsstat3.NFS3ERR_NOSPC
         if view.status is nfsstat3.NFS3ERR_INVAL:
             self.lose()
 
@@ -355,7 +311,7 @@ class Keeper:
             self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
             self._doom(self.users)
             await self._discard()
-        if self.claim is None or self._must_withdraw or self._is_removed:
+        if self.claim is None or self._must_withdraw:
             return False
         if not held:
             self.users.clear()
@@ -364,7 +320,7 @@ class Keeper:
     async def _take_up(self) -> None:
         """Grant what the claim has gained, once the file is fresh."""
         claim = self.claim
-        if claim is None or self._must_withdraw or self._is_removed:
+        if claim is None or self._must_withdraw:
             return
         spans = self._unspent(claim)
         gainers = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
@@ -405,15 +361,12 @@ class Keeper:
         return errors[0] if errors else None
 
     async def _show_life(self) -> None:
-        await self._see(self._look())
-        if self.claim is not None and self.claim.answered < self.claim.asked and not self._is_removed:
+        await self._see(self._claims.look(self.obj, self._who))
+        if self.claim is not None and self.claim.answered < self.claim.asked:
             claim = self.claim._replace(answered=self.claim.asked, is_exact=False)
-            await self._see(self._shared.claims.publish(self.obj, claim, self._who), claim)
+            await self._see(self._claims.publish(self.obj, claim, self._who), claim)
 
     # --- what the replicas show ---------------------------------------------------------------------------------------
-
-    async def _look(self) -> View:
-        return (await self._shared.claims.look_at([self.obj], self._who))[0]
 
     async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         view = await self._see(operation, published)
@@ -423,115 +376,67 @@ class Keeper:
         return view
 
     async def _see(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
-        sent, rings, who = self._runtime.now(), self._rings, self._who
+        sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
         view = await operation
-        if self.claim is not None and view.status is nfsstat3.NFS3ERR_STALE and not view.claims:
-            await self._shared.bell.hear()
-            if not self._is_rung():  # it is buried with the file: a revocation would have rung
-                view = view._replace(claims=(self.claim,))
         self._vouched = who
         self._shared.bell.vouch(who)
-        self._is_removed = view.status is nfsstat3.NFS3ERR_STALE
         known = published or self.claim
         own = None if known is None else view.named(known.name)
-        is_withdrawn = published is not None and view.status is nfsstat3.NFS3_OK
-        if own is None and self.claim is not None and not is_withdrawn:
+        is_published = published is not None and view.status is nfsstat3.NFS3_OK
+        if is_published:
+            self._renewed = sent
+        elif own is None and self.claim is not None:
             self.lose()
         self.claim, self._must_withdraw = own, self._must_withdraw and own is not None
-        self._confirm(_Sight(sent, rings, 0 if own is None else own.asked))
+        self._reliance.confirm(Sight(sent, rings, 0 if own is None else own.asked), own)
         if own is None and self._shared.in_grace:
             self._inherit(view)
         self._note_others([claim for claim in view.claims if claim is not self.claim])
         return view
-
-    def _confirm(self, sight: _Sight) -> None:
-        """Once the questions that an operation has shown are answered, only later ones can lead to a revocation."""
-        for each in (self._sight, sight):
-            if each is not None and (self.claim is None or self.claim.answered >= each.asked or self._is_removed):
-                self._confirmed, self._rings_answered = max(self._confirmed, each.sent), each.rings
-        self._sight = sight
 
     def _inherit(self, view: View) -> None:
         self.claim = next(filter(self._shared.is_predecessor, view.claims), None)
         self._inherited = () if self.claim is None else self.claim.held
         if self.claim is not None:
             self.ring()
-            self._confirmed, self._sight = Moment(-math.inf, 0), None
+            self._reliance.end()
 
     def _note_others(self, others: Sequence[Claim]) -> None:
         now = self._runtime.now().monotonic
-        self._others = others
-        self._probes.saw(others, now)
+        self._rivals.saw(others, now)
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
             self._company, self._is_alone, self._is_greedy = now, False, False
 
-    async def _serve_removed(self) -> None:
-        """Claims change no more.  A locker goes on alone if it alone had one, or with a copy of its own."""
-        shared = self._shared
-        if not self._is_alone and shared.keeps_removed:
-            # Its programs must find the name gone, or they would take this lock for that of the next file there.
-            self._is_alone = await self._patiently(lambda: shared.cached.refresh(self.obj)) is None
-        elif (self.claim is not None or self._others) and all(map(shared.is_predecessor, self._others)):
-            self._is_alone = True
-        self._rings_answered = self._rings
-        self._serve(() if self.claim is None else self.claim.held, self._runtime.now())
-        if not self.is_discarding():
-            self._refuse(self._free_requests(), FileRemoved())
-
     # --- the claims of others -----------------------------------------------------------------------------------------
-
-    def _blockers(self, request: Request) -> list[Claim]:
-        if self._is_full and not request.is_test:  # some may be dead
-            return list(self._others)
-        return [claim for claim in self._others if in_the_way(claim.held, request.lock.span)]
 
     async def _meet_others(self, requests: Sequence[Request]) -> bool:
         """For requests that came before the last operation; whether it has taken another."""
         for request in requests:
-            self._judge(request)
+            if not request.reclaims:
+                self._rivals.judge(request, self.claim)
+            elif not covers(self._inherited, request.lock.span):
+                self.table.end(request, error=LockLost())
         waiting = [request for request in requests if not request.is_done]
-        claims, now = self._shared.claims, self._runtime.now().monotonic
-        for claim in filter(self._shared.is_predecessor, self._others if waiting or self.claim else ()):
+        claims, now = self._claims, self._runtime.now().monotonic
+        for claim in filter(self._shared.is_predecessor, self._rivals.claims if waiting or self.claim else ()):
             view = await self._do(claims.revoke(self.obj, claim, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
         for request in waiting:
-            for claim in self._blockers(request):
-                if number := self._probes.unanswered(claim):
+            for claim in self._rivals.blocking(request):
+                if number := self._rivals.probes.unanswered(claim):
                     self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}, which is silent")
                     await self._do(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
-                if self._probes.is_due(claim, request, now):
+                if self._rivals.probes.is_due(claim, request, now):
                     await self._ask(claim, waiting)
                     return True
         return False
 
     async def _ask(self, claim: Claim, requests: Sequence[Request]) -> None:
-        view = await self._do(self._shared.claims.question(self.obj, claim, self._who))
+        view = await self._do(self._claims.question(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
-            self._probes.asked(asked)
+            self._rivals.probes.asked(asked)
             self._poll_s = POLL_FIRST_S
             for request in requests:
                 request.questions.setdefault(claim.name, asked.asked)
-
-    def _judge(self, request: Request) -> None:
-        """End a request that cannot be granted, or a test."""
-        blockers, span = self._blockers(request), request.lock.span
-        confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
-        request.is_blocked |= any(claim.is_exact for claim in blockers)
-        if request.reclaims:
-            if not covers(self._inherited, span):
-                self.table.end(request, error=LockLost())
-        elif self._is_full and not request.is_test:
-            if len(confirmed) == len(blockers):
-                self.table.end(request, error=NoLocks(_FULL))
-        elif confirmed and not request.waits:
-            self.table.end(request, _as_lock(self.obj, in_the_way(confirmed[0].held, span) or span))
-        elif not blockers and request.is_test:
-            self.table.end(request)
-        elif not blockers and self.claim is not None and span in self.claim.wanted:
-            self.table.end(request, error=NoLocks(_TOO_MANY))
-
-
-def _as_lock(obj: int, span: Span) -> Lock:
-    return Lock(obj, None, span.start, span.end, span.exclusive, Kind(span.kind), span.pid, host=span.host)

@@ -1,6 +1,5 @@
 """A *locker* is one run of a mount or an NFS server: what its front end calls."""
 
-from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
@@ -8,11 +7,13 @@ from typing import Final
 from qunfs.locks.bell import RELY_S, Bell
 from qunfs.locks.claims import Claim, Claims
 from qunfs.locks.errors import Deadlock, LockLost
-from qunfs.locks.keeper import Keeper, Shared
+from qunfs.locks.keeper import Keeper
 from qunfs.locks.ranges import Kind, Lock
+from qunfs.locks.shared import Shared
 from qunfs.locks.surroundings import Cached, Runtime
 from qunfs.locks.table import Request
-from qunfs.objects.locks import CLIENT_BYTES, LABEL_BYTES_MAX
+from qunfs.objects.lock_names import CLIENT_BYTES
+from qunfs.objects.revocations import guard_of
 from qunfs.protocol.model.operation import Credentials, QueryUpdate
 
 PLACE_BYTES: Final = 8
@@ -32,8 +33,6 @@ class Locker:
     ) -> None:
         self.keepers: Final[dict[int, Keeper]] = {}
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
-        self.losses: Final[Counter[int]] = Counter()
-        """By user, how often locks were lost."""
         self._runtime = runtime
         self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
         claims, numbers = Claims(core, client), count()
@@ -43,7 +42,7 @@ class Locker:
             runtime,
             cached,
             self.bell,
-            label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore"),
+            label,
             lambda: self._place + run[:RUN_BYTES] + next(numbers).to_bytes(_COUNT_BYTES, "big"),
             self._is_predecessor,
             lambda: len(self.keepers) <= KEPT_MAX,
@@ -156,10 +155,11 @@ class Locker:
         """Whether a user may change an object now.  Raises LockLost if waiting is of no use."""
         now, troubled = self._runtime.now(), self._shared.troubled
         if troubled:
-            troubled -= {keeper for keeper in troubled if not keeper.is_troubled()}
-            if any(keeper.forbids(uid, obj) for keeper in troubled):
+            troubled -= {one for one in troubled if not self.keepers[one].is_troubled()}
+            if any(self.keepers[one].forbids(uid, obj) for one in troubled):
                 raise LockLost
-        for keeper in troubled if self.bell.heard.is_within(RELY_S, now) else self.keepers.values():
+        for one in troubled if self.bell.heard.is_within(RELY_S, now) else self.keepers:
+            keeper = self.keepers[one]
             if not keeper.is_reliable(now) and any(lock.uid == uid for lock in keeper.table.held):
                 return False
         return True
@@ -170,28 +170,28 @@ class Locker:
             await self.bell.hear()
             await self._runtime.signal().wait(_AGAIN_S)
 
+    def guard(self, uid: int) -> bytes:
+        """Of the claims under which a user holds locks, for an update that is to be sent later."""
+        held = [keeper for keeper in self.keepers.values() if any(lock.uid == uid for lock in keeper.table.held)]
+        return guard_of(self.bell.revoked, [keeper.claim.name for keeper in held if keeper.claim is not None])
+
     async def recover(self, obj: int) -> None:
         """After unlocking a lost lock: wait until its user may go on."""
         while obj in self.keepers and self.keepers[obj].is_discarding():
             await self._runtime.signal().wait(_AGAIN_S)
 
-    def _lost(self, keeper: Keeper, locks: list[Lock]) -> None:
+    def _lost(self, locks: list[Lock]) -> None:
         if not locks:
             return
-        self.losses.update({lock.uid for lock in locks})
         owners = ", ".join(sorted({f"process {lock.pid} of user {lock.uid}" for lock in locks}))
         self._runtime.tell(
-            f"object {keeper.obj:x} (inode {keeper.obj}): the locks of {owners} are lost; "
+            f"object {locks[0].obj:x} (inode {locks[0].obj}): the locks of {owners} are lost; "
             "that user's changes here fail until they are unlocked or the file is closed"
         )
         for callback in self.on_lost:
             callback(locks)
 
     # --- beginning and end --------------------------------------------------------------------------------------------
-
-    def keep_removed(self) -> None:
-        """The front end has its own copy of a removed file, so that file's locks are its own too."""
-        self._shared.keeps_removed = True
 
     def begin_grace(self, who: Credentials) -> None:
         """Answer for the claims of the last run, so that its locks can be reclaimed."""
@@ -224,7 +224,8 @@ class Locker:
 
     async def _keep(self, obj: int) -> None:
         await self.keepers[obj].run()
-        self._shared.troubled.discard(self.keepers.pop(obj))
+        del self.keepers[obj]
+        self._shared.troubled.discard(obj)
 
     def _must_listen(self) -> bool:
         return bool(self.keepers) or (self._shared.in_grace and not self._shared.is_closing)

@@ -87,7 +87,9 @@ class Table:
         self.held = including(self.held, offer.lock)
 
     def unlock(self, gap: Lock) -> None:
-        self.held, self.lost = list(without(self.held, gap)), list(without(self.lost, gap))
+        self.held = list(without(self.held, gap))
+        if self.lost:
+            self.lost = list(without(self.lost, gap))
 
     def remove(self, doomed: Callable[[Lock], bool]) -> None:
         """Locks, offers and lost locks."""

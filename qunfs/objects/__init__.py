@@ -1,6 +1,7 @@
 """Deterministic Q/U objects: counters, and the directories, attributes and topology that make a namespace."""
 
 from qunfs.objects import (
+    annex,
     attributes,
     checking,
     contents,
@@ -14,6 +15,7 @@ from qunfs.objects import (
     outdated,
     receipts,
     rename,
+    revocations,
     topology,
     xattr,
 )
@@ -21,6 +23,7 @@ from qunfs.objects.registry import REGISTRY
 
 __all__ = [
     "REGISTRY",
+    "annex",
     "attributes",
     "checking",
     "contents",
@@ -34,6 +37,7 @@ __all__ = [
     "outdated",
     "receipts",
     "rename",
+    "revocations",
     "topology",
     "xattr",
 ]

@@ -14,10 +14,12 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, fields, one_of, sh
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_valid
+from qunfs.objects.lock_names import CLIENT_BYTES, CLIENTS_END, NAME_BYTES, bell_of, client_of, ledger_of
 from qunfs.objects.permissions import READ, WRITE, allows, is_owner
 from qunfs.objects.registry import REGISTRY
+from qunfs.objects.revocations import note_revocation
 from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
-from qunfs.protocol.model.lease import BELL_TAG, holder_of, new_lease, object_of
+from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 
@@ -42,8 +44,6 @@ CLIENT_CLAIMS_MAX: Final = 16
 HELD_MAX: Final = 128
 WANTED_MAX: Final = 8
 """Spans of one claim; as many may be queued as wanted."""
-CLIENT_BYTES: Final = 4
-NAME_BYTES: Final = 24
 LABEL_BYTES_MAX: Final = 128
 HOST_BYTES_MAX: Final = 40
 RINGS_MAX: Final = 64
@@ -52,25 +52,11 @@ RINGS_MAX: Final = 64
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
 _PUBLISHING: Final = fields(bytes, bool, bool, int, bool, bytes, tuple, tuple, tuple)
+_RESTORING: Final = fields(bytes, int, int, bool, bytes, tuple, tuple, tuple)
 _NAME: Final = one_of(bytes)
 _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
 _NEVER_RUNG: Final = pack((0, 0, 0, ()))
-
-
-def badge_of(client: int) -> bytes:
-    """A lease that is never opened.  Replicas take it from this client alone, so it tells a method who calls."""
-    return new_lease(client, BELL_TAG, 0)
-
-
-def bell_of(client: int) -> int:
-    """The id of a client's bell, which is that of a lease object."""
-    return object_of(badge_of(client))
-
-
-def client_of(name: bytes) -> int:
-    """Whose claim it is."""
-    return int.from_bytes(name[:CLIENT_BYTES], "big")
 
 
 def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
@@ -221,8 +207,8 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
 
 @REGISTRY.update(REVOKE)
 def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """The same, of (name, number): remove the claim unless it has answered that question.  Number 0: in any case."""
-    _require(context, _NAME_AND_NUMBER, 2)
+    """On those and its ledger, of (name, number): remove the claim unless it has answered that question, if not 0."""
+    _require(context, _NAME_AND_NUMBER, 3)
     name, number = context.argument
     file = _file(views, context)
     if not file.may_open(context):
@@ -232,6 +218,7 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     file.claims[name] = _Claim(None)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)
+    note_revocation(views[ledger_of(client_of(name))], name)
     return file.write()
 
 
@@ -242,6 +229,21 @@ def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     count, forgotten, revoked, rings = msgpack.unpackb(views[context.objects[0]].get(BELL_ROW) or _NEVER_RUNG)
     files = [obj for obj, number in rings if number > context.argument]
     return pack((count, revoked, files, forgotten <= context.argument <= count))
+
+
+def restore(view: ObjectView, claims: tuple[Any, ...]) -> None:
+    """Store claims that a client has read elsewhere, each as its name and the fields of its row."""
+    if len(claims) > CLAIMS_MAX:
+        raise ValueError("too many claims")
+    for claim in claims:
+        if shape_of(claim) not in _RESTORING:
+            raise TypeError("not a claim")
+        name, asked, answered, is_exact, label, held, wanted, queued = claim
+        is_named = len(name) == NAME_BYTES and client_of(name) < CLIENTS_END and len(label) <= LABEL_BYTES_MAX
+        if not is_named or not 0 <= answered <= asked < END:
+            raise ValueError("a claim out of bounds")
+        spans = (_spans(held, HELD_MAX), _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX))
+        view.put(CLAIM_ROWS + name, pack((asked, answered, is_exact, label, *spans)))
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:

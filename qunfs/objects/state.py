@@ -12,6 +12,8 @@
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
 NUL ``b``                 of a bell: the files about which its client was last asked
+NUL ``bf``                of an annex: the removed files whose claims it has, each under NUL ``c`` and its id
+NUL ``br``                of a ledger: the last claims of its client that were revoked
 NUL ``c`` name            a claim of a mount or an NFS server to locks
 NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
 NUL ``oq`` number         of a directory: time and key of a receipt
@@ -43,6 +45,8 @@ RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
 BELL_ROW: Final = b"\x00b"
+ANNEX_ROW: Final = b"\x00bf"
+LEDGER_ROW: Final = b"\x00br"
 CLAIM_ROWS: Final = b"\x00c"
 AFTER_CLAIM_ROWS: Final = b"\x00d"
 

@@ -7,7 +7,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from hashlib import blake2b
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
@@ -30,6 +30,14 @@ log = logging.getLogger(__name__)
 
 RETURN_S: Final = 2.0
 """How long an ending front end tries to give its claims back; others can wait them out."""
+
+
+class _HasLocker(Protocol):
+    @property
+    def locker(self) -> Locker: ...
+
+
+T = TypeVar("T", bound=_HasLocker)
 
 
 class Pages(Protocol):
@@ -65,7 +73,6 @@ class FileLocks:
         """Before the first lock.  ``expire_names`` ends the caching of all names but those under a lease."""
         self._layer, self._files, self._pages, self._expire_names = layer, files, pages, expire_names
         layer.locker = self.locker
-        self.locker.keep_removed()
 
     async def unlock(self, gap: Lock) -> None:
         """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
@@ -180,27 +187,34 @@ def place_of(store: ContentStore) -> bytes:
     return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
 
 
-@contextlib.asynccontextmanager
-async def locking(service: MetadataService, client: int, store: ContentStore, label: str) -> AsyncIterator[FileLocks]:
+def locking(
+    service: MetadataService, client: int, store: ContentStore, label: str
+) -> contextlib.AbstractAsyncContextManager[FileLocks]:
     """Locks within the block; all claims are given back at its end."""
-    host, place = socket.gethostname(), place_of(store)
+    label = f"{socket.gethostname()}:{os.getpid()} {label}"
+    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks))
+
+
+@contextlib.asynccontextmanager
+async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
+    """What ``make`` makes of a nursery for its locker's tasks.  That is closed at the end, with ``keep``."""
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
-        tasks = await nursery.start(shielded_nursery)
-        locks = FileLocks(service, client, place, f"{host}:{os.getpid()} {label}", tasks)
+        tasks = await nursery.start(_shielded_nursery)
+        locks = make(tasks)
         try:
             yield locks
         except Exception as error:  # callers expect it as it is, and not in a group
             failure = error
         finally:
             with trio.move_on_after(RETURN_S, shield=True):
-                await locks.locker.close()
+                await locks.locker.close(keep=keep)
             tasks.cancel_scope.cancel()
     if failure is not None:
         raise failure
 
 
-async def shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
     """Its tasks outlast the front end's cancellation, after which they have claims to give back."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True

@@ -10,9 +10,12 @@ from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
+from qunfs.objects.annex import ANNEXED, IN_ANNEX
 from qunfs.objects.ids import ROOT, TOPOLOGY, type_of
-from qunfs.objects.locks import FENCED, UNDER, bell_of
+from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
+from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
+from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp
@@ -110,7 +113,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "lock.hear": (one, 0),
         "lock.publish": (one, (CLAIM, True, True, 0, True, b"", (), (), ())),
         "lock.ask": ((obj, bell_of(SPY)), CLAIM),
-        "lock.revoke": ((obj, bell_of(SPY)), (CLAIM, 0)),
+        "lock.revoke": ((obj, bell_of(SPY), ledger_of(SPY)), (CLAIM, 0)),
         "once.find": (one, (TAG, 0)),
         **dict.fromkeys(("fsck.end", "fsck.may_end"), (one, None)),
         "fsck.rows": (one, (b"", 10_000)),
@@ -123,6 +126,9 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
+    guard = guard_of(0, [CLAIM])
+    uses |= {UNLESS + name: ((*uses[name][0], ledger_of(SPY)), (guard, *uses[name][1])) for name in GUARDED}
+    uses |= {IN_ANNEX + name: ((*uses[name][0][1:], annex_of(obj)), (obj, pack(()), uses[name][1])) for name in ANNEXED}
     return uses | {ONCE + name: (uses[name][0], (TAG, uses[name][1])) for name in METHODS}
 
 

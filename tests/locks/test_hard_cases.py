@@ -12,7 +12,8 @@ from qunfs.locks.probes import SILENCE_S
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects.locks import HELD_MAX, WANTED_MAX, bell_of
+from qunfs.objects.lock_names import bell_of
+from qunfs.objects.locks import HELD_MAX, WANTED_MAX
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.lease import RECALL
 from qunfs.protocol.model.operation import Call

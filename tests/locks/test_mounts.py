@@ -173,6 +173,9 @@ def test_a_lock_follows_a_rename_and_outlasts_the_last_name(paths):
             fcntl.flock(other, TRY)
         moved.unlink()
         fcntl.lockf(fd, TRY)
+        with refused(errno.EAGAIN):
+            fcntl.flock(other, TRY)
+        fcntl.flock(fd, fcntl.LOCK_UN)
         fcntl.flock(other, TRY)
         assert os.fstat(other).st_nlink == 0
 

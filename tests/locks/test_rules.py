@@ -384,51 +384,7 @@ async def test_in_its_grace_it_keeps_them_for_reclaiming(site, clock):
     assert not await other.take(lock(obj, 1, 0, 1))
 
 
-# --- removed files, rights and bounds ---------------------------------------------------------------------------------
-
-
-async def test_a_removed_file_is_not_locked_twice(site, clock):
-    """As for NFS servers, which keep no copy of it."""
-    a, b = site(), site()
-    a.locker._shared.keeps_removed = b.locker._shared.keeps_removed = False
-    obj = await a.create()
-    await a.open(obj), await b.open(obj)
-    assert await a.take(lock(obj))
-    waiter = b.locker.request(lock(obj), ALICE, wait=True)
-    await trio.sleep(1)
-    await a.service.remove(SUPERUSER, ROOT, b"f")
-    await fails(waiter.outcome(), errno.ESTALE)
-    assert not await a.take(lock(obj, 2))
-    a.locker.unlock(lock(obj))
-    assert await a.take(lock(obj, 2))
-
-
-async def test_each_copy_of_a_removed_file_has_its_own_locks(site, clock):
-    a, b = site(), site()
-    obj = await a.create()
-    mine, theirs = await a.open(obj), await b.open(obj)
-    await a.service.remove(SUPERUSER, ROOT, b"f")
-    a.files.removed(obj, mine.file.known)
-    b.files.removed_elsewhere(theirs.file)
-    assert await b.take(lock(obj))
-    assert await a.take(lock(obj))
-    assert not await a.take(lock(obj, 2))
-
-
-@pytest.mark.parametrize("is_broken", [False, True])
-async def test_a_claim_that_is_buried_with_its_file_is_not_lost(site, clock, monkeypatch, is_broken):
-    a, b = site(), site()
-    obj = await a.create()
-    assert await a.take(lock(obj, shared=True))
-    assert await b.take(lock(obj, shared=True))
-    await trio.sleep(5)
-    keeper = a.locker.keepers[obj]
-    if is_broken:
-        await b.locker._shared.claims.revoke(obj, keeper.claim, ALICE)
-    await b.service.remove(SUPERUSER, ROOT, b"f")
-    monkeypatch.setattr("qunfs.objects.locks._File._rows", lambda _: [])
-    await a.locker.request(lock(obj, 2, kind=Kind.FLOCK), ALICE).wait(5)
-    assert a.locker.unlock(lock(obj)) == is_broken
+# --- rights and bounds ------------------------------------------------------------------------------------------------
 
 
 async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):

@@ -14,9 +14,12 @@ from typing import Any
 import msgpack
 
 from qunfs.objects import REGISTRY, locks, receipts
+from qunfs.objects.annex import ANNEXED, IN_ANNEX
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
+from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
 from qunfs.objects.locks import PUBLISH
+from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_bell, new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -101,7 +104,8 @@ class Tree:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
         else:
             now = START_NS + self.sequence
-            lease = _lease(self.serial + (method == "lease.open")) if method.startswith(("lease.", PUBLISH)) else b""
+            has_lease = method.startswith("lease.") or method.endswith(PUBLISH)
+            lease = _lease(self.serial + (method == "lease.open")) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
                 found, Operation(order, kinds, method, 1, packed, cred, *once), 9, self.sequence, views, DEFAULT_LIMITS
@@ -316,6 +320,15 @@ def _fenced(method: str, tree: Tree) -> tuple[Any, ...]:
     return rng.choice(CLAIMS), *ARGUMENTS[method](tree)
 
 
+def _guarded(method: str, tree: Tree) -> tuple[Any, ...]:
+    return guard_of(0, [_mostly([CLAIMS[0][:-1] + b"x"], CLAIMS)]), *ARGUMENTS[method](tree)
+
+
+def _annexed(method: str, tree: Tree) -> tuple[Any, ...]:
+    last = ((CLAIMS[0], 1, 0, True, b"label", _spans(), _spans(), _spans()),)
+    return tree.locked, _mostly([msgpack.packb(last)], [b""]), ARGUMENTS[method](tree)
+
+
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.access": lambda _: rng.randrange(-1, 128),
     "attr.commit": _commit,
@@ -374,6 +387,8 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lock.publish": _published,
     "lock.revoke": lambda _: (rng.choice(CLAIMS), rng.randrange(3)),
     **{locks.UNDER + method: partial(_fenced, method) for method in locks.FENCED},
+    **{UNLESS + method: partial(_guarded, method) for method in GUARDED},
+    **{IN_ANNEX + method: partial(_annexed, method) for method in ANNEXED},
     "once.find": lambda _: (_tag(), _mostly([START_NS], VALUES)),
     **{f"once.{method}": partial(_tagged, method) for method in receipts.METHODS},
     "topo.fetch": _nothing,
@@ -388,9 +403,13 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {COUNTER if kind == "counter" else TOPOLOGY}
     if kind == "lease":
         return {_there(tree) if name == "take" else object_of(_lease(0))}
+    if method.startswith(UNLESS):
+        return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {ledger_of(9)}
+    if method.startswith(IN_ANNEX):
+        return _named(tree, method.removeprefix(IN_ANNEX), argument[2]) - {tree.locked} | {annex_of(tree.locked)}
     if kind == "lock":
-        file, bell = {tree.locked}, {locks.bell_of(9)}
-        return bell if name == "hear" else file | bell if name in ("ask", "revoke") else file
+        file, bell = tree.locked, bell_of(9)
+        return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, ledger_of(9)}}.get(name, {file})
     if kind == "once":
         return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
     if kind == "load":

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 from qunfs.locks.claims import Claim, Claims, View
 from qunfs.locks.ranges import EVERYTHING, Span
 from qunfs.objects.codes import nfsstat3
-from qunfs.objects.locks import CLIENT_BYTES, CLIENT_CLAIMS_MAX, HELD_MAX, NAME_BYTES, client_of
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from tests.simulation.files import Core

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import socket
-from collections.abc import AsyncIterator, Collection
+from collections.abc import Collection
 from hashlib import blake2b
 from typing import Final
 
@@ -14,7 +14,7 @@ from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.file_data import FileData
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.locking import RETURN_S, TrioRuntime, shielded_nursery
+from qunfs.vfs.locking import TrioRuntime, running_locker
 
 
 class ServerLocks:
@@ -43,15 +43,8 @@ class ServerLocks:
         await self.data.discard()
 
 
-@contextlib.asynccontextmanager
-async def server_locks(service: MetadataService, client: int, store: ContentStore) -> AsyncIterator[ServerLocks]:
+def server_locks(
+    service: MetadataService, client: int, store: ContentStore
+) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
     """What clients hold stays claimed afterwards: they reclaim it from the next run."""
-    async with trio.open_nursery() as nursery:
-        tasks = await nursery.start(shielded_nursery)
-        locks = ServerLocks(service, client, store, tasks)
-        try:
-            yield locks
-        finally:
-            with trio.move_on_after(RETURN_S, shield=True):
-                await locks.locker.close(keep=True)
-            tasks.cancel_scope.cancel()
+    return running_locker(lambda tasks: ServerLocks(service, client, store, tasks), keep=True)

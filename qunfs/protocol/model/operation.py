@@ -512,6 +512,8 @@ class Call:
     """With them: a time, in ns of the wall clock, that all those processes give; best just before the first sends."""
     only_if: Callable[[], bool] | None = None
     """For updates: asked before each attempt, which waits a few seconds for a yes.  OutcomeUnknown if none comes."""
+    guard: Callable[[], bytes] | None = None
+    """For updates that may be queued: gives the claims that must not be revoked before they run."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""
@@ -530,6 +532,7 @@ class Call:
             self.time,
             lease,
             only_if=self.only_if,
+            guard=self.guard,
         )
 
 

@@ -2,9 +2,9 @@
 
 from unittest.mock import ANY
 
+from qunfs.locks import keeper
 from qunfs.locks.keeper import Keeper
-from qunfs.locks.locker import Locker
-from qunfs.objects import locks
+from qunfs.objects import annex, locks
 from qunfs.vfs.locking import FileLocks
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -12,6 +12,7 @@ from tests.mutants.patching import replace, returns, wrap
 WHERE = "docs/internals/locks.md, claims"
 RULES = "tests/locks/test_rules.py"
 HARD = "tests/locks/test_hard_cases.py"
+REMOVED = "tests/locks/test_removed.py"
 SEES = f"{RULES}::test_the_next_holder_sees_what_was_written"
 
 
@@ -120,23 +121,19 @@ def failed_commits_cost_the_lock() -> None:
     replace(Keeper._doom, lambda self, _: self.lose(), inside=Keeper._settle)
 
 
-@mutant("6: a removed file has one locker", WHERE, f"{RULES}::test_a_removed_file_is_not_locked_twice")
-def removed_files_are_everybodys() -> None:
-    """Its holder and a waiter both go on alone."""
-    wrap(Locker._is_predecessor, lambda real, self, claim: real(self, claim) or _knows_of_a_removal(self))
+@mutant("6: claims outlast their file", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
+def annexes_begin_empty() -> None:
+    """A waiter gets the lock at the removal."""
+    returns(locks.restore, None)
 
 
-def _knows_of_a_removal(locker: Locker) -> bool:
-    return any(keeper._is_removed for keeper in locker.keepers.values())
+@mutant("6: and its burial", WHERE, f"{REMOVED}::test_a_lock_outlasts_the_burial_of_its_file")
+def claims_are_never_renewed() -> None:
+    """An hour after the removal, another gets the lock too."""
+    keeper.RENEW_S = 1e9
 
 
-@mutant("6: a mount has its own copy", WHERE, f"{RULES}::test_each_copy_of_a_removed_file_has_its_own_locks")
-def mounts_keep_no_removed_file() -> None:
-    """Who waits for a lock file that is removed gets ESTALE."""
-    returns(Locker.keep_removed, None)
-
-
-@mutant("6: a burial hides no revocation", WHERE, f"{RULES}::test_a_claim_that_is_buried_with_its_file_is_not_lost")
-def burials_hide_revocations() -> None:
+@mutant("6: a revocation is not forgotten", WHERE, f"{REMOVED}::test_a_revoked_claim_does_not_come_back")
+def annexes_forget_revocations() -> None:
     """A holder goes on whose lock another has had."""
-    returns(Keeper._is_rung, False, inside=Keeper._see)
+    annex.KEPT_NS = 0

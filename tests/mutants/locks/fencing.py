@@ -9,8 +9,9 @@ from qunfs.locks.bell import RELY_S, Bell
 from qunfs.locks.fence import Fence
 from qunfs.locks.keeper import Keeper
 from qunfs.locks.locker import Locker
+from qunfs.locks.reliance import Reliance
 from qunfs.locks.surroundings import Moment
-from qunfs.objects import locks
+from qunfs.objects import locks, revocations
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import Context
 from qunfs.vfs.locking import FileLocks
@@ -22,6 +23,7 @@ WHERE = "docs/internals/locks.md, revoking and fencing"
 SILENT = f"{RULES}::test_a_silent_holder_loses_after_the_stated_time_and_has_stopped_before"
 LOSER = f"{RULES}::test_a_holder_that_has_lost_changes_nothing_until_it_unlocks"
 CLOCKS = f"{HARD}::test_either_clock_ends_the_reliance"
+QUEUED = "tests/locks/test_queued.py"
 UNDER_WAY = f"{RULES}::test_a_change_under_way_at_the_loss_is_not_acknowledged"
 
 
@@ -68,7 +70,7 @@ def outages_count_as_silence() -> None:
 @mutant("2: reliance ends", WHERE, f"{RULES}::test_a_holder_that_is_cut_off_grants_nothing")
 def claims_are_relied_on_for_ever() -> None:
     """A holder that is cut off goes on granting."""
-    returns(Keeper.is_reliable, True)
+    returns(Reliance.holds, True)
 
 
 @mutant("2: it counts from sending", WHERE, f"{HARD}::test_a_late_answer_of_the_bell_prolongs_nothing")
@@ -80,7 +82,7 @@ def reliance_counts_from_the_answer() -> None:
 @mutant("2: all is answered", WHERE, f"{HARD}::test_the_bell_does_not_speak_for_a_claim_whose_answer_is_stuck")
 def hearing_counts_as_answering() -> None:
     """A holder that can query and not update relies on a revoked claim."""
-    returns(Keeper._is_rung, False, inside=Keeper._since)
+    returns(Reliance.is_rung, False, inside=Reliance._since)
 
 
 @mutant("2: by the wall clock", WHERE, CLOCKS)
@@ -114,7 +116,7 @@ def changes_do_not_wait_in_doubt() -> None:
 )
 def changes_under_way_are_tried_again() -> None:
     """After an outage an old truncation empties the next holder's file."""
-    replace(Fence._held_back, lambda self, call, _: call)
+    replace(Fence._held_back, lambda self, flight: flight.call)
 
 
 @mutant("4: also in a group", WHERE, "tests/delegation/test_groups.py::test_a_group_waits_for_the_conditions_of_all")
@@ -151,13 +153,25 @@ def a_late_unlock_drops_all_writes() -> None:
     wrap(Keeper._doom, lambda real, self, users, **_: real(self, users))
 
 
-@mutant("5: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
+@mutant("5: queued updates name the claims", WHERE, f"{QUEUED}::test_nothing_lands_after_the_revocation")
+def queued_updates_have_no_guard() -> None:
+    """A journal is sent over the next holder's work."""
+    returns(revocations._holds, True)
+
+
+@mutant("5: also in a crowd", WHERE, f"{QUEUED}::test_no_revocation_crowds_out_another")
+def ledgers_forget_in_silence() -> None:
+    """The same, if the client has lost many claims."""
+    wrap(revocations._holds, lambda real, guard, ledger: real(b"\x7f" + guard[1:], ledger))
+
+
+@mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
 def restarts_wait_for_themselves() -> None:
     """A mount that starts again waits 20 s for each of its old locks."""
     returns(Locker._is_predecessor, False)
 
 
-@mutant("5: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
+@mutant("6: and no others", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
 def a_clients_lockers_revoke_each_other() -> None:
     """Two mounts with one key both have a lock."""
     replace(Locker._is_predecessor, lambda self, claim: self._place.startswith(claim.name[: locks.CLIENT_BYTES]))

@@ -1,0 +1,52 @@
+"""The claims of other lockers on one file, and what they mean for the requests here.  No I/O."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.locks.claims import Claim
+from qunfs.locks.errors import NoLocks
+from qunfs.locks.probes import Probes, is_confirmed
+from qunfs.locks.ranges import Kind, Lock, Span, in_the_way
+from qunfs.locks.table import Request, Table
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX
+
+_FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
+_TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
+
+
+class Rivals:
+    """As the replicas have last shown them."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+        self.claims: Sequence[Claim] = ()
+        self.probes: Final = Probes()
+        self.leave_no_room = False
+
+    def saw(self, claims: Sequence[Claim], now: float) -> None:
+        self.claims = claims
+        self.probes.saw(claims, now)
+
+    def blocking(self, request: Request) -> list[Claim]:
+        if self.leave_no_room and not request.is_test:  # some may be dead
+            return list(self.claims)
+        return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
+
+    def judge(self, request: Request, own: Claim | None) -> None:
+        """End a request that cannot be granted, or a test."""
+        blockers, span = self.blocking(request), request.lock.span
+        confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
+        request.is_blocked |= any(claim.is_exact for claim in blockers)
+        if self.leave_no_room and not request.is_test:
+            if len(confirmed) == len(blockers):
+                self._table.end(request, error=NoLocks(_FULL))
+        elif confirmed and not request.waits:
+            self._table.end(request, _as_lock(request.lock.obj, in_the_way(confirmed[0].held, span) or span))
+        elif not blockers and request.is_test:
+            self._table.end(request)
+        elif not blockers and own is not None and span in own.wanted:
+            self._table.end(request, error=NoLocks(_TOO_MANY))
+
+
+def _as_lock(obj: int, span: Span) -> Lock:
+    return Lock(obj, None, span.start, span.end, span.exclusive, Kind(span.kind), span.pid, host=span.host)

@@ -1,0 +1,111 @@
+"""Claims on removed files (docs/internals/locks.md).
+
+A removed object never changes again, so its claims go on in an *annex*, which many files share.  The methods are those
+of :mod:`qunfs.objects.locks`, with the argument (file, its packed last claims, their own argument).  The first update
+that brings the last claims *lists* the file; until then the answer is STALE.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import msgpack
+
+from qunfs.objects import locks
+from qunfs.objects.argument_types import fields, shape_of
+from qunfs.objects.codes import ftype3, nfsstat3
+from qunfs.objects.ids import is_valid
+from qunfs.objects.lock_names import annex_of
+from qunfs.objects.registry import REGISTRY
+from qunfs.objects.state import AFTER_CLAIM_ROWS, ANNEX_ROW, ATTRIBUTES_ROW, CLAIM_ROWS, Attributes
+from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.packing import pack
+
+IN_ANNEX: Final = "lock.annex."
+"""Before the name of a method."""
+ANNEXED: Final = (locks.LOOK, locks.PUBLISH, locks.ASK, locks.REVOKE)
+FILES_MAX: Final = 64
+"""In one annex.  The answer for another is DQUOT unless one can be forgotten."""
+KEPT_NS: Final = 2 * 3600 * 1_000_000_000
+"""How long after its last update a file stays listed that has claims or has had one revoked."""
+
+_WHERE: Final = fields(int, bytes)
+_FOR_ALL: Final = Attributes(int(ftype3.NF3REG), 0o666, 0, 0, 0, 0, (0, 0), 0, 0, 0, b"", 0).pack()
+"""Owner and mode are gone with the file."""
+_FULL: Final = pack((int(nfsstat3.NFS3ERR_DQUOT), (0, 0), ()))
+_NONE_LISTED: Final = pack(())
+
+
+class _Part:
+    """An ObjectView: one file's claims in an annex, as they were in the file."""
+
+    def __init__(self, annex: ObjectView, obj: int, is_listed: bool) -> None:
+        self._annex, self._is_listed = annex, is_listed
+        self._prefix = CLAIM_ROWS + obj.to_bytes(8, "big")
+
+    def get(self, key: bytes) -> bytes | None:
+        if key == ATTRIBUTES_ROW:
+            return _FOR_ALL if self._is_listed else None
+        return self._annex.get(self._prefix + key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        self._annex.put(self._prefix + key, value)
+
+    def delete(self, key: bytes) -> None:
+        self._annex.delete(self._prefix + key)
+
+    def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
+        rows = self._annex.scan(self._prefix + start, self._prefix + (stop or AFTER_CLAIM_ROWS))
+        return iter([(key[len(self._prefix) :], row) for key, row in rows])
+
+
+def _forget_one(annex: ObjectView, files: list[Any], now: int) -> bool:
+    """The oldest that may be.  Its last claims may come back then, which must not undo a revocation."""
+    for place, (obj, time, has_revoked) in enumerate(files):
+        part = _Part(annex, obj, True)
+        keys = [key for key, _ in part.scan(CLAIM_ROWS)]
+        if now >= time + KEPT_NS or not (keys or has_revoked):
+            for key in keys:
+                part.delete(key)
+            del files[place]
+            return True
+    return False
+
+
+def _annexed(name: str, body: MethodBody) -> MethodBody:
+    def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+        obj, last, argument = context.argument
+        if type(context.argument) is not tuple or shape_of((obj, last)) not in _WHERE or not is_valid(obj):
+            raise TypeError("not a call of this method")
+        if context.objects[-1] != annex_of(obj):
+            raise ValueError("not the file's annex")
+        annex, others = views[context.objects[-1]], context.objects[:-1]
+        files: list[Any] = msgpack.unpackb(annex.get(ANNEX_ROW) or _NONE_LISTED)
+        own = [file for file in files if file[0] == obj]
+        is_new = not own and bool(last) and name != locks.LOOK
+        part = _Part(annex, obj, bool(own) or is_new)
+        if is_new:
+            locks.restore(part, msgpack.unpackb(last, use_list=False))
+        inner: dict[int, ObjectView] = {other: views[other] for other in others}
+        inner[obj] = part
+        answer = body(inner, Context((obj, *others), argument, context.credentials, context.client_time, context.lease))
+        if name == locks.LOOK or isinstance(answer, MethodFailed):
+            return answer
+        files = [file for file in files if file[0] != obj]
+        if len(files) >= FILES_MAX and not _forget_one(annex, files, context.client_time):
+            return MethodFailed(_FULL)
+        files.append([obj, context.client_time, name == locks.REVOKE or (bool(own) and own[0][2])])
+        annex.put(ANNEX_ROW, pack(files))
+        return answer
+
+    return run
+
+
+def _register() -> None:
+    for name in ANNEXED:
+        method = REGISTRY.find(name, 1)
+        assert method is not None
+        register = REGISTRY.query(IN_ANNEX + name) if name == locks.LOOK else REGISTRY.update(IN_ANNEX + name)
+        register(_annexed(name, method.body))
+
+
+_register()

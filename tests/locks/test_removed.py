@@ -1,0 +1,153 @@
+"""Locks on files that have lost their last name (docs/internals/locks.md)."""
+
+import errno
+
+import pytest
+import trio
+
+from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.keeper import IDLE_S, RENEW_S
+from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
+from qunfs.locks.ranges import EVERYTHING
+from qunfs.objects import annex
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import CLAIM_ROWS
+from tests.contents.conftest import ALICE, SUPERUSER
+from tests.locks.conftest import fails, lock
+
+
+async def remove(site, name=b"f"):
+    assert not (await site.service.remove(SUPERUSER, ROOT, name)).status
+
+
+def claims_in(site, obj):
+    return [key[1:] for key, _ in site.core.state.rows_of(obj).scan(b"") if key[1:].startswith(CLAIM_ROWS)]
+
+
+def bury(site, obj):
+    for key in claims_in(site, obj):
+        site.core.state.put(obj, key, None)
+
+
+@pytest.fixture
+def small_annex(monkeypatch):
+    monkeypatch.setattr("qunfs.objects.lock_names.ANNEXES", 1)
+    monkeypatch.setattr(annex, "FILES_MAX", 1)
+
+
+@pytest.mark.parametrize("remover", [0, 3])
+async def test_waiters_go_on_waiting_and_then_take_turns(site, clock, remover):
+    sites = [site() for _ in range(4)]
+    obj = await sites[0].create()
+    assert await sites[0].take(lock(obj))
+    waiters = {one: one.locker.request(lock(obj), ALICE, wait=True) for one in sites[1:3]}
+    await trio.sleep(1)
+    await remove(sites[remover])
+    holder = sites[0]
+    while waiters:
+        await trio.sleep(SILENCE_S + 2 * ASK_AGAIN_S)
+        assert not any(waiter.is_done for waiter in waiters.values())
+        await holder.locks.unlock(lock(obj))
+        await trio.sleep(0.5)
+        (holder,) = [one for one, waiter in waiters.items() if waiter.is_done]
+        assert await waiters.pop(holder).outcome() is None
+
+
+@pytest.mark.parametrize("is_locked_first", [False, True])
+async def test_who_comes_after_the_removal_is_kept_out_too(site, clock, is_locked_first):
+    a, b = site(), site()
+    obj = await a.create()
+    if is_locked_first:
+        assert await a.take(lock(obj))
+    await remove(b)
+    assert await a.take(lock(obj))
+    assert await b.locker.test(lock(obj), ALICE).outcome() is not None
+    assert not await b.take(lock(obj))
+    await a.locks.unlock(lock(obj))
+    assert await b.take(lock(obj))
+    assert not await a.take(lock(obj))
+
+
+async def test_a_locker_that_has_left_holds_nobody_up_and_leaves_no_claim(site, clock):
+    a, b = site(), site()
+    obj = await a.create()
+    assert await a.take(lock(obj))
+    await remove(a)
+    await a.locker.close()
+    with trio.fail_after(1):
+        assert await b.take(lock(obj))
+    await b.locks.unlock(lock(obj))
+    await trio.sleep(2 * IDLE_S)
+    assert (b.locker.keepers, claims_in(a, annex.annex_of(obj))) == ({}, [])
+
+
+async def test_a_lock_outlasts_the_burial_of_its_file(site, clock):
+    a, b = site(), site()
+    obj = await a.create()
+    assert await a.take(lock(obj))
+    await remove(b)
+    await trio.sleep(RENEW_S + IDLE_S)
+    bury(b, obj)
+    assert not await b.take(lock(obj))
+    await a.locks.unlock(lock(obj))
+
+
+async def test_a_holder_that_is_away_until_the_burial_has_lost(site, clock):
+    a, b = site(), site()
+    obj = await a.create()
+    assert await a.take(lock(obj))
+    a.link.is_up = False
+    await remove(b)
+    await trio.sleep(RENEW_S + IDLE_S)
+    bury(b, obj)
+    assert await b.take(lock(obj))
+    a.link.is_up = True
+    await fails(a.locker.admit(ALICE.uid, ROOT))
+
+
+@pytest.mark.usefixtures("small_annex")
+async def test_a_revoked_claim_does_not_come_back(site, clock):
+    a, b = site(), site()
+    obj, other = await a.create(), await a.create(b"g")
+    assert await a.take(lock(obj))
+    a.link.is_up = False
+    await remove(b)
+    await remove(b, b"g")
+    assert await b.take(lock(obj))
+    await b.locks.unlock(lock(obj))
+    await trio.sleep(1)
+    await b.locker.request(lock(other), ALICE).wait(1)
+    await b.locker.close()
+    a.link.is_up = True
+    await trio.sleep(1)
+    await fails(a.locks.unlock(lock(obj)))
+
+
+@pytest.mark.usefixtures("small_annex")
+async def test_a_full_annex_refuses_until_a_file_is_unlocked_or_long_untouched(site, clock):
+    a, b = site(), site()
+    files = [await a.create(name) for name in (b"f", b"g", b"h")]
+    for name in (b"f", b"g", b"h"):
+        await remove(a, name)
+    assert await a.take(lock(files[0]))
+    await fails(b.take(lock(files[1])), errno.ENOLCK)
+    await a.locker.close()
+    assert await b.take(lock(files[1]))
+    b.link.is_up = False
+    a.core.state.now += annex.KEPT_NS
+    assert await site().take(lock(files[2]))
+
+
+@pytest.mark.parametrize("odd", [{"name": b"\xff" * 24}, {"name": b"short"}, {"asked": 1 << 63}, {"held": ((9,),)}])
+async def test_an_annex_takes_only_claims_that_others_can_read_and_ask(site, clock, monkeypatch, odd):
+    a = site()
+    obj, claim = await a.create(), Claim(a.core.client.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,))
+    await remove(a)
+    real = Claims._update
+
+    async def forging(*arguments):
+        return (await real(*arguments))._replace(claims=(claim._replace(**odd),))
+
+    monkeypatch.setattr(Claims, "_update", forging)
+    with pytest.raises((ValueError, TypeError), match=r"out of bounds|not a span"):
+        await Claims(a.core, a.core.client).lasting().publish(obj, claim, ALICE, is_new=True)
