@@ -196,6 +196,7 @@ TIERS: Final = {
     "store/test_disk_rows.py::test_killed_at_every_step_of_a_recovery": FULL,
     "store/test_killed_store.py": FULL,
     "store/test_rewriting.py::test_killed_at_every_step_nothing_is_lost": FULL,
+    "test_figures.py::test_a_run_beside_glusterfs_leaves_only_its_results": LONG,
     "test_native.py::test_a_seed_has_the_same_trace_with_and_without": FULL,
     "test_native.py::test_compiled_code_passes_the_tests": LONG,
     "test_native.py::test_methods_make_the_same_of_any_argument_with_and_without": LONG,

@@ -1,0 +1,68 @@
+"""The figures in the README and the docs are those of the committed results."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from qunfs.bench.harness.document import REQUIRED, document, save
+from qunfs.bench.system import processes_of
+from qunfs.host import mounts
+from tests.support.programs import needs_fuse
+
+ROOT = Path(__file__).parents[1]
+
+
+def script(name, *words):
+    command = [sys.executable, ROOT / "scripts" / name, *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+
+def checkout(top, *blocks):
+    (top / "docs/reference").mkdir(parents=True)
+    (top / "docs/reference/performance.md").write_text("prose\n")
+    (top / "README.md").write_text("".join(f"prose\n<!-- figures: {name} -->\nold\n<!-- end -->\n" for name in blocks))
+    return top
+
+
+def test_the_pages_agree_with_the_results():
+    ended = script("build-figures", "--check")
+    assert ended.returncode == 0, ended.stderr
+
+
+def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
+    def one(variant, seconds, **more):
+        size = {"repeat": 5, "entries": 10, "files": 1, "transactions": 10}
+        parts = [{"operation": "untar", "seconds": seconds}]
+        return dict.fromkeys(REQUIRED) | size | {"variant": variant, "parts": parts, **more}
+
+    ours = one("fuse, writeback", 2, b=1, contents="replicated", share_of_glusterfs=3, share_of_mine=4, disturbed=True)
+    save(document("work", [ours, one("glusterfs", 6, rival=True), one("mine", 8, rival=True)]), tmp_path / "work.json")
+    top = checkout(tmp_path / "top", "work")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert (
+        "| qunfs, replicated contents, `-o writeback` \\* | 2.00 | 3.00 |\n| GlusterFS, three copies | 6.00 | - |"
+        in page
+    )
+    assert "mine" not in page + json.dumps(json.loads((top / "docs/figures/work.json").read_text())["results"])
+    assert script("build-figures", "--check", "--root", top).returncode == 0
+    (top / "README.md").write_text(page.replace("3.00", "3.50"))
+    assert "README.md differs" in script("build-figures", "--check", "--root", top).stderr
+
+
+@needs_fuse
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("glusterd"), reason="needs root and glusterfs-server")
+def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
+    (place := tmp_path / "place").mkdir()
+    size = ("--rounds=1", "--entries=10", "--files=10", "--transactions=10")
+    ended = script("measure-figures", tmp_path / "out", "--parts=work", *size, "--in", place)
+    assert ended.returncode == 0, ended.stderr
+    assert (list(place.iterdir()), processes_of(place), mounts.mounted_below(place)) == ([], [], [])
+    top = checkout(tmp_path / "top", "machine", "summary", "work")
+    assert script("build-figures", tmp_path / "out", "--root", top).returncode == 0
+    assert "| GlusterFS, three copies" in (top / "README.md").read_text()
