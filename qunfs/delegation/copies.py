@@ -59,6 +59,10 @@ class Copies:
         """Whether scanning a copy costs more than asking."""
         return len(self._copies[obj].rows) > _SCANNED_ROWS_MAX
 
+    def row(self, obj: int, key: bytes) -> bytes | None:
+        """Of an object with a copy."""
+        return self._copies[obj].rows.get(key)
+
     def views(self, objects: tuple[int, ...]) -> dict[int, Overlay]:
         """Objects for a method to run on, which leaves the copies as they are; those without a copy are empty."""
         views: dict[int, Overlay] = {}

@@ -7,6 +7,7 @@ itself: a pass through trio for each of the replies costs more than the replies 
 
 import logging
 import math
+import os
 import select
 import time
 from abc import ABC, abstractmethod
@@ -43,7 +44,7 @@ _PUMP_MAX_S: Final = 0.5
 _ALONE_MAX_S: Final = 0.02
 """How long a task that is alone may keep trio waiting: more than an operation takes where servers share its cores."""
 _AWAKE_S: Final = 0.0003
-"""How much of each wait for a reply without sleeping: replicas that are near reply in that time."""
+"""How much of each wait for a reply without sleeping, if a processor is free: near replicas reply in that time."""
 _ALONE_TASKS: Final = 1
 """Runnable tasks beside one that counts as alone: with FUSE, whoever is to read the next request."""
 
@@ -122,6 +123,8 @@ class Driver(ABC, Generic[M]):
         self._turn_ends = 0.0
         self._yield_fd: int | None = None
         self._asked_last = -1
+        self._has_processor = True
+        """Whether the servers on this machine leave one free."""
         self._delays_sending = False
         """Whether what is to be sent waits for what others are about to ask."""
         self._runnable = run_queue()
@@ -249,6 +252,7 @@ class Driver(ABC, Generic[M]):
         self._connections[server] = connection
         self._polls[connection] = self._poll_of(connection.fileno())
         self._reached[server] = time.monotonic()
+        self._has_processor = sum(c.local for c in self._connections.values()) < len(os.sched_getaffinity(0))
         if self._down.pop(server, None) is not None:
             log.info("%s %d is back", self._noun, server)
         if server in self._unmet and not connection.closed:  # as one is that it had by the old keys
@@ -346,6 +350,10 @@ class Driver(ABC, Generic[M]):
             self._sleep.deadline -= self._sleeps_until - due  # a wake-up could be taken by whoever polls next
             self._sleeps_until = due
 
+    def _must_pass_by_trio(self) -> bool:
+        """For operations that wait for nothing: a loop of them must not keep the pump from renewing a lease."""
+        return self._is_closed or time.monotonic() >= self._turn_ends
+
     async def _pass_by_trio(self) -> None:
         """Let others run from time to time: a task can be taken for alone when others have not yet begun."""
         if time.monotonic() < self._turn_ends:
@@ -367,7 +375,7 @@ class Driver(ABC, Generic[M]):
             left = (until if due is None or due > until else due) - time.monotonic()
             if left <= 0:
                 return
-            events = busy_polling.poll(ready, left, self._awake_s)
+            events = busy_polling.poll(ready, left, self._awake_s if self._has_processor else 0.0)
             self._reactor.poll(0)
             self._after_activity()
             for fd, _ in events:

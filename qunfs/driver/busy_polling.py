@@ -11,6 +11,8 @@ import time
 
 def poll(ready: select.poll, timeout_s: float, awake_s: float) -> list[tuple[int, int]]:
     """What ``ready.poll`` finds within ``timeout_s`` seconds, of which at most ``awake_s`` are spent awake."""
+    if not awake_s:
+        return ready.poll(timeout_s * 1000)
     look, offer, now = ready.poll, os.sched_yield, time.monotonic
     asleep_from = now() + min(awake_s, timeout_s)
     while True:

@@ -11,7 +11,7 @@ from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.driver.client import QuClient
 from qunfs.driver.wall_clock import WALL
-from qunfs.protocol.model.operation import SESSION_BYTES
+from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
 
 log = logging.getLogger("qunfs.client")
 
@@ -43,6 +43,34 @@ class HoldingClient(QuClient):
     def wake(self) -> None:
         """A chain may have become due."""
         self._wake_pump()
+
+    async def query(self, *calls: Call) -> list[Answer]:
+        """What the copies answer needs no ticket and no waiting."""
+        holder = self.holder
+        holder.wall_ns = WALL.now()
+        answers = None if self.observers or self._must_pass_by_trio() else holder.answer_here(calls, time.monotonic())
+        return await super().query(*calls) if answers is None else answers
+
+    async def update(self, call: Call) -> bytes:
+        """Nor does what is gathered."""
+        holder, now = self.holder, time.monotonic()
+        holder.wall_ns = WALL.now()
+        answer = None if self.observers or self._must_pass_by_trio() else holder.gather_here(call, now)
+        if answer is None:
+            return await super().update(call)
+        due = holder.chain_due()
+        if due is not None and due <= now:
+            self._after_activity()
+            self._wake_pump()
+        else:
+            self._wake_pump_by(due)
+        return answer
+
+    def lacks(self, directory: int, name: bytes, credentials: Credentials) -> bool:
+        """Whether a LOOKUP is known to find nothing."""
+        holder = self.holder
+        holder.wall_ns = WALL.now()
+        return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
 
     async def flush(self) -> None:
         """Wait until the replicas have all that was gathered.  Raises what keeps it from them."""

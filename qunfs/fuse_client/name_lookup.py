@@ -32,6 +32,8 @@ log = logging.getLogger(__name__)
 JUST_NOW_S: Final = 0.01
 """An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
 
+_DOTS: Final = (b".", b"..")
+
 
 class LastLookup:
     """The latest LOOKUP or GETATTR that went to the service.  An open that follows at once reuses its attributes."""
@@ -91,6 +93,17 @@ class NameLookup:
         self._cache = files.cache
         self._names = files.names
         self._own = Credentials(os.geteuid(), os.getegid())
+
+    def is_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
+        """Whether the copy of a delegated directory settles that a LOOKUP finds nothing."""
+        hint = self._names.hint(parent, name)
+        if hint or len(name) > NAME_MAX or name in _DOTS:  # a name that was there has to leave the caches
+            return False
+        if not (self._files.gathering.lacks(parent, name, credentials) and self._paths.is_beyond_doubt(thread, parent)):
+            return False
+        if hint is None:  # a rename to it need not ask
+            self._names.learn(parent, name, ABSENT)
+        return True
 
     async def lookup(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> pyfuse3.EntryAttributes:
         """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has come by a wrong name."""

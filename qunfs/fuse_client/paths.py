@@ -119,6 +119,10 @@ class Paths:
         place = self._places.find(directory, name, obj)
         return place is not None and bool(place.lease) and place.lease == self._gathering.lease()
 
+    def is_beyond_doubt(self, thread: int, obj: int) -> bool:
+        """Whether a first attempt has come to an object by names that need no question."""
+        return thread not in self._retries and not self.doubts(thread, obj)
+
     def doubts(self, thread: int, *objects: int, since: float | None = None) -> list[Place]:
         """The names to ask for, on the way to the objects of a request.
 

@@ -94,6 +94,10 @@ class Gathering:
         """The same if an object is delegated.  While that lease is valid, no other client changes the object."""
         return self.lease() if self._client is not None and self._client.holder.tenure.copies.has(obj) else b""
 
+    def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
+        """Whether a delegated directory has no such entry, and may be searched."""
+        return self._client is not None and self._client.lacks(directory, name, who)
+
     def is_unsent(self, obj: int) -> bool:
         """Whether an object has gathered updates."""
         return self._client is not None and obj in self._client.holder.backlog.last_of

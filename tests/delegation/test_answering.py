@@ -9,6 +9,7 @@ from tests.delegation.calls import (
     DIR,
     FILE,
     STRANGER,
+    USER,
     by,
     chmod,
     create,
@@ -48,3 +49,33 @@ def test_copies_do_not_widen_a_clients_rights(stage: Stage, call: Call) -> None:
     holder = stage.holder(Mode.ASYNC)
     with pytest.raises(OperationRefused):
         holder.do(by(STRANGER, call))
+
+
+def lacks(holder, name, who=USER):
+    holder.go_on()
+    return holder.client.lacks(DIR, name, who, holder.now())
+
+
+def test_a_copy_knows_which_names_are_missing(stage: Stage) -> None:
+    holder = stage.holder()
+    assert lacks(holder, b"new")
+    holder.reply_s = 0.1
+    holder.begin(create(DIR, b"new"))
+    assert not lacks(holder, b"new")  # other clients see it already
+    stage.wait(1)
+    assert (lacks(holder, b"new"), lacks(holder, b"other")) == (False, True)
+
+
+def test_missing_names_are_told_only_to_those_who_may_search(stage: Stage) -> None:
+    holder = stage.holder()
+    assert not lacks(holder, b"new", STRANGER)
+    holder.do(chmod(DIR, 0o666))
+    assert holder.knows(stat(DIR))
+    assert not lacks(holder, b"new")
+
+
+def test_no_name_is_known_to_be_missing_once_the_lease_has_expired(stage: Stage) -> None:
+    holder = stage.holder()
+    holder.is_stopped = True
+    stage.wait(2)
+    assert not holder.client.lacks(DIR, b"new", USER, holder.now())

@@ -34,6 +34,7 @@ def test_it_waits_until_something_is_due(monkeypatch: pytest.MonkeyPatch, due: f
         "_asked_last": -1,
         "_polls": {None: None},
         "_yield_fd": None,
+        "_has_processor": True,
     }
     client._wait_alone(_Waiter())
     assert slept == [pytest.approx(waited)]
