@@ -80,6 +80,11 @@ class KernelPages:
         if file.can_be_mapped:
             await self._drop(file)
 
+    async def drop_for(self, handle: Handle) -> None:
+        """The same as :meth:`refresh` for local contents, while the handle's program waits."""
+        with self._kernel.waiting(handle):
+            await self._drop(handle.file)
+
     async def _drop(self, file: OpenFile, *then: bytes) -> None:
         self._kernel.invalidate(file.object)
         with may_give_up():

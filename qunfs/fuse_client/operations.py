@@ -16,6 +16,7 @@ request by the name of its handler, those with an underscore included.
 """
 
 import errno
+import os
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from functools import partial
@@ -30,6 +31,7 @@ from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.direct_writes import DirectWrites
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.errors import handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
@@ -51,7 +53,7 @@ from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import ROOT, is_directory
 from qunfs.vfs.appending import note_append
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
@@ -119,6 +121,7 @@ class QunfsOperations(pyfuse3.Operations):
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
+        self._direct_writes, self._has_only_local_contents = DirectWrites(self._pages.drop_for), replication is None
         self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
@@ -189,9 +192,14 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
+    async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        """The kernel asks for a directory again after each change of its names."""
+        cached = self._cache.fresh(inode) if is_directory(inode) else None
+        return await self._getattr(inode, ctx) if cached is None else self._attributes.entry(*cached)
+
     @retried(opens=False)
     @handler
-    async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def _getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
         if cached is not None:
             return await self._pages.before_answer(self._attributes.entry(*cached))
@@ -225,6 +233,8 @@ class QunfsOperations(pyfuse3.Operations):
     # --- names --------------------------------------------------------------------------------------------------------
 
     async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        if self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx), ctx.pid):
+            raise pyfuse3.FUSEError(errno.ENOENT)
         try:
             return await self._lookup(parent_inode, name, ctx)
         except pyfuse3.FUSEError as error:
@@ -331,6 +341,7 @@ class QunfsOperations(pyfuse3.Operations):
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         number = self._register(handle, ctx.pid, flags)
+        handle.is_direct |= self._has_only_local_contents and flags & os.O_ACCMODE == os.O_WRONLY
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
 
     @retried(opens=True)
@@ -353,7 +364,7 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
         handle = self._handles[fh]
-        handle.caller = current.thread
+        handle.caller, handle.file.is_paged = current.thread, True
         return (self._layer if handle.file.replicated is None else self._pages).read(handle, off, size)
 
     @handler
@@ -362,7 +373,12 @@ class QunfsOperations(pyfuse3.Operations):
         handle.caller = current.thread
         if handle.file.replicated is None:
             appends = self._kernel.is_append(handle.file, off, current.flags)
+            if current.mapped:
+                buf = self._direct_writes.brought_up_to_date(handle.file, off, buf)
             writing = self._layer.write(handle, off, buf, appends=appends)
+            if handle.is_direct and not current.mapped:
+                return self._direct_writes.outdating(handle, off, b"" if appends else buf, writing)
+            handle.file.is_paged = True
         else:
             writing = self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
         return self._layer.watch_pages(handle.file, writing) if current.mapped else writing

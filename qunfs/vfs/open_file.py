@@ -113,6 +113,8 @@ class OpenFile:
     """Only ``qunfs.compat`` uses it."""
     can_be_mapped: bool = False
     """Whether it has had a handle by which a mapping can write."""
+    is_paged: bool = field(default=False, kw_only=True)
+    """Whether a kernel may have got pages of it since they were last dropped."""
     synced: int = 0
     """The number of the last change that an fsync has covered."""
     told: int = -1

@@ -3,6 +3,7 @@
 What follows when a holder with unsent changes is killed or cut off is in test_unsent.py.
 """
 
+import contextlib
 import errno
 import os
 import stat
@@ -342,3 +343,16 @@ def test_only_nocto_believes_that_a_name_is_still_missing(site, default, other):
     assert [mount.view(path).exists() for mount in (default, believer)] == [False, False]
     path.touch()
     assert [mount.view(path).exists() for mount in (default, believer)] == [True, False]
+
+
+def test_a_killed_holder_knows_of_no_missing_names_when_it_is_back(default, other):
+    here = default.delegated()
+    assert not (here / "new").exists()
+    with (here / "written").open("xb", buffering=0) as file, contextlib.suppress(OSError):
+        file.write(b"past the pages")
+        default.kill()
+        file.close()
+    other.view(here / "new").mkdir()
+    default.start()
+    assert (here / "new").is_dir()
+    assert (here / "written").read_bytes() == b"past the pages"

@@ -1,0 +1,70 @@
+"""Whoever creates a file only to write it bypasses the kernel's pages, which others may use meanwhile."""
+
+import mmap
+import os
+import threading
+from types import SimpleNamespace
+
+import trio
+
+from qunfs.fuse_client.direct_writes import DirectWrites
+from qunfs.vfs.open_file import OpenFile
+
+ROUNDS = 150
+
+
+def created(path):
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), "wb", buffering=0)
+
+
+def beside(work, other):
+    """Repeat ``other`` for as long as ``work`` takes."""
+    thread = threading.Thread(target=work)
+    thread.start()
+    while thread.is_alive():
+        other()
+    other()
+
+
+def test_a_mapping_shows_what_is_written_after_it_was_read(m):
+    with created(m / "f") as writer, (m / "f").open("rb") as reader:
+        writer.write(b"old")
+        with mmap.mmap(reader.fileno(), 3, prot=mmap.PROT_READ) as mapping:
+            for text in (b"one", b"two"):
+                assert mapping[:] != text
+                os.pwrite(writer.fileno(), text, 0)
+                assert mapping[:] == text
+
+
+def test_a_follower_reads_no_zeros(m):
+    lines, seen = [b"line %d\n" % number for number in range(ROUNDS)], []
+    with created(m / "log") as writer, (m / "log").open("rb", buffering=0) as reader:
+        beside(lambda: [writer.write(line) for line in lines], lambda: seen.append(reader.read()))
+    assert b"".join(seen) == b"".join(lines)
+
+
+def test_a_mapping_and_the_writer_share_a_page(m):
+    with created(m / "f") as writer, (m / "f").open("r+b") as other:
+        writer.write(bytes(mmap.PAGESIZE))
+        with mmap.mmap(other.fileno(), mmap.PAGESIZE) as mapping:
+            beside(
+                lambda: [os.pwrite(writer.fileno(), b"w", at) for at in range(ROUNDS)],
+                lambda: mapping.__setitem__(slice(-1, None), b"m"),
+            )
+            os.fsync(other.fileno())
+    assert (m / "f").read_bytes() == b"w" * ROUNDS + bytes(mmap.PAGESIZE - ROUNDS - 1) + b"m"
+
+
+def test_pages_that_come_back_while_they_are_dropped_get_the_write():
+    file, other, came = OpenFile(1, is_paged=True), OpenFile(2), []
+
+    async def drop(_handle):
+        came.extend(writes.brought_up_to_date(*page, b"....") for page in [(file, 0), (file, 4), (file, 8), (other, 0)])
+
+    async def write():
+        return 3
+
+    writes = DirectWrites(drop)
+    assert trio.run(lambda: writes.outdating(SimpleNamespace(file=file), 3, b"abc", write())) == 3
+    assert came == [b"...a", b"bc..", b"....", b"...."]
+    assert writes.brought_up_to_date(file, 0, b"....") == b"...."
