@@ -143,6 +143,8 @@ TIERS: Final = {
     "nfsd/locks/test_cluster.py": FULL,
     "nfsd/locks/test_linux.py": LONG,
     "nfsd/locks/test_portmapper.py": FULL,
+    "nfsd/locks/test_portmapper.py::test_only_a_client_with_a_statd_gets_locks": LONG,
+    "nfsd/test_new_addresses.py::test_the_kernel_tells_of_an_address": FULL,
     "nfsd/test_libnfs.py": FULL,
     "nfsd/test_libnfs.py::test_the_server_is_killed_in_the_middle_of_a_copy": LONG,
     "nfsd/test_linux_client.py": LONG,

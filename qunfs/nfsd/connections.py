@@ -155,14 +155,14 @@ class Connections:
             for address in sorted(groups, key=str)
         ]
 
-    async def serve(self, listener: socket.socket) -> None:
-        """Until cancelled."""
+    async def serve(self, listener: socket.socket, opens_at: Callable[[Address], float] = lambda _: 0.0) -> None:
+        """Until cancelled.  ``opens_at``: from when on a new connection to an address of this machine is read."""
         listener.setblocking(False)
         async with trio.open_nursery() as nursery:
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 try:
-                    nursery.start_soon(self._serve_one, *listener.accept(), nursery)
+                    nursery.start_soon(self._serve_one, *listener.accept(), nursery, opens_at)
                 except (BlockingIOError, ConnectionError):
                     continue
                 except OSError as error:
@@ -171,16 +171,20 @@ class Connections:
                         self._drop(crowd.idlest(), "too many connections")
                     await trio.sleep(_ACCEPT_AGAIN_S)
 
-    async def _serve_one(self, sock: socket.socket, sender: tuple[str, int], calls: trio.Nursery) -> None:
+    async def _serve_one(
+        self, sock: socket.socket, sender: tuple[str, int], calls: trio.Nursery, opens_at: Callable[[Address], float]
+    ) -> None:
         with sock, contextlib.suppress(OSError):
             sock.setblocking(False)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, DATA_BYTES_MAX)  # or megabytes in the kernel
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            self._activity.register(sock, select.EPOLLIN)
             connection = self._enter(sock, *self._admission.judge(sock, sender))
             try:
                 with connection.scope:
+                    if (wait_s := opens_at(address_of(sock.getsockname()[0])) - trio.current_time()) > 0:
+                        await trio.sleep(wait_s)
+                    self._activity.register(sock, select.EPOLLIN)
                     while await self._begin_call(connection):
                         calls.start_soon(self._answer, connection)
                     for _ in range(self._bounds.calls_of_connection):  # who has only stopped sending gets the replies

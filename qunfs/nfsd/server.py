@@ -16,6 +16,7 @@ from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.programs import LockPrograms
 from qunfs.nfsd.mount_program import Mounts
+from qunfs.nfsd.new_addresses import NewAddresses
 from qunfs.nfsd.nfs_program import nfs_program
 from qunfs.nfsd.portmap import PORTMAP_PORT, Entry, Portmapper, entries_of
 from qunfs.nfsd.portmap_registration import keep_registered
@@ -66,7 +67,9 @@ class NfsServer:
                 nursery.start_soon(self._data.report_idle)
                 if self._locks:
                     nursery.start_soon(self._locks.run, self._admits)
-                await self.connections.serve(listener)
+                addresses = NewAddresses()
+                await nursery.start(addresses.watch)
+                await self.connections.serve(listener, addresses.old_at)
         finally:
             with trio.move_on_after(FINAL_REPORT_S, shield=True):
                 await self._data.close()

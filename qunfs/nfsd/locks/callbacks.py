@@ -34,6 +34,7 @@ PATIENCE_S: Final = 10.0
 PASSED_OVER_S: Final = 300.0
 """How long a silent address gets no offers.  Each keeps a free lock from all others, so a few could do so for ever."""
 _SILENT_KEPT: Final = 4096
+_NULL: Final = 0
 
 
 class Callbacks:
@@ -73,6 +74,16 @@ class Callbacks:
                 await client.send(procedure, result)
         except FAILURES as error:
             _warn(address, "the answer to a call", "lockd", error)
+
+    async def can_hear(self, address: Address) -> bool:
+        """Whether a client could be told of a restart."""
+        try:
+            async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
+                await client.call(_NULL)
+        except FAILURES as error:
+            _warn(address, "of a restart, so it gets no locks", "rpc.statd", error)
+            return False
+        return True
 
     async def restarted(self, address: Address, state: int, *, must_hear: bool = True) -> bool:
         """Ask for locks to be reclaimed; whether that was heard."""

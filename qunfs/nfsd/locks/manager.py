@@ -97,6 +97,8 @@ class LockManager:
         """Whether clients can find a lock manager at this address."""
         self._met: Recent[Address, _Visit] = Recent(_MET_KEPT)
         self._in_doubt = {host.address for host in self._may_reclaim}
+        self._unaware = set(self._in_doubt)
+        """Those that had locks and have not heard of the restart."""
         self.losses: Final = Losses(Quota("lost locks", *bounds.locks))
         self.table: Final = Holdings(
             locker,
@@ -136,11 +138,19 @@ class LockManager:
         finally:
             self._requests.remove(request)
 
+    async def can_tell(self, host: Host) -> bool:
+        """Whether a host that asks for a lock would hear of a restart.  Or it would go on as if it had the lock."""
+        if not self.is_advertised or host in self._monitored.hosts:
+            return True
+        return bool(await self._call(host.address, partial(self._callbacks.can_hear, host.address)))
+
     def admit(self, request: Request, origin: Origin, reclaims: bool) -> nlm4_stats:
         """GRANTED if its host may lock now; that is then on the monitor list.  Raises Full and OSError."""
         host = request.host
         if origin in request.ended:
             return nlm4_stats.DENIED_GRACE_PERIOD  # whoever is still there asks again
+        if reclaims:
+            self._unaware.discard(host.address)
         if reclaims and host not in self._may_reclaim:
             log.warning("%s has lost a lock: it reclaims it too late (see --grace) or at another server", host.address)
             return nlm4_stats.DENIED
@@ -169,8 +179,11 @@ class LockManager:
         """Raise StatusError if a user may be relying on a lock that is gone."""
         if address in self._in_doubt:  # no client says when it has reclaimed everything
             raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
-        if self.is_advertised:
+        if self.is_advertised or address in self._unaware:
             await self._meet(address, arrival)
+        if address in self._unaware:
+            log.warning("%s has lost a lock and cannot be told: its changes fail until its rpc.statd answers", address)
+            raise StatusError(nfsstat3.NFS3ERR_IO)
         await self._locker.admit(uid, obj)
         if any(lock.uid == uid for lock in self.losses.at(address)):
             raise StatusError(nfsstat3.NFS3ERR_IO)
@@ -186,7 +199,8 @@ class LockManager:
         So may a client that connects anew after as long as a switch of servers takes.
         """
         visit = self._met.get(address)
-        if visit is None or arrival.connected_at > visit.last_at + RECENT_S:
+        has_missed_it = visit is not None and address in self._unaware and visit.has_been_asked.is_set()
+        if visit is None or has_missed_it or arrival.connected_at > visit.last_at + RECENT_S:
             self._met.put(address, visit := _Visit(arrival.connected_at))
             self._later.send_nowait(partial(self._ask_for_locks, address, visit.has_been_asked))
         visit.last_at = max(visit.last_at, arrival.at)
@@ -198,6 +212,7 @@ class LockManager:
         self._write(self._monitored.hosts)
         with trio.move_on_after(2 * RECLAIM_S):
             if await self._call(address, partial(self._callbacks.restarted, address, self.state, must_hear=False)):
+                self._unaware.discard(address)
                 await trio.sleep(RECLAIM_S)
         met.set()
 
@@ -277,6 +292,7 @@ class LockManager:
     async def _notify(self, address: Address) -> None:
         while True:
             if await self._callbacks.restarted(address, self.state):
+                self._unaware.discard(address)
                 return
             await trio.sleep(NOTIFY_AGAIN_S)
 

@@ -80,6 +80,8 @@ class LockPrograms:
                 return uint(nlm4_stats.GRANTED)
             if reclaims:
                 return uint(await self._reclaim(request, origin, wanted, who))
+            if not await self._manager.can_tell(request.host):
+                return uint(nlm4_stats.DENIED_NOLOCKS)
             status = self._manager.admit(request, origin, reclaims)
             if status is not nlm4_stats.GRANTED:
                 return uint(status)

@@ -70,13 +70,18 @@ class Daemons:
     """Stands in for the callbacks: clients take every offer."""
 
     def __init__(self):
-        self.offered, self.on_restart = [], {}
+        self.offered, self.on_restart, self.deaf = [], {}, set()
 
     async def granted(self, waiter):
         self.offered.append(str(address_of(waiter.lock)))
         return True
 
+    async def can_hear(self, address):
+        return str(address) not in self.deaf
+
     async def restarted(self, address, _state, must_hear=True):
+        if str(address) in self.deaf:
+            return False
         if reclaim := self.on_restart.pop(str(address), None):
             await reclaim()
         return True
@@ -325,6 +330,20 @@ async def test_the_grace_period_waits_for_the_replicas(cluster, autojump_clock):
         calls.start_soon(heal)
         assert await ann.lock(0, 1, reclaim=True) == await ann.lock(5, 1, reclaim=True) == GRANTED
         assert await bob.lock(9, 1) == GRACE
+
+
+@pytest.mark.parametrize("has_lock", [False, True])
+async def test_a_client_that_cannot_be_told_of_a_restart_changes_nothing(cluster, autojump_clock, has_lock):
+    async with cluster.serving() as (ann, _):
+        await ann.lock()
+    cluster.daemons.deaf.add(ann.address)
+    async with cluster.serving() as (ann, bob):
+        await trio.sleep(GRACE_S + 1)
+        assert [await one.save(b"new") for one in (ann, ann, bob)] == ["IO", "IO", "OK"]
+        cluster.daemons.deaf.clear()
+        if has_lock:
+            cluster.daemons.on_restart[ann.address] = lambda: ann.lock(reclaim=True)
+        assert await ann.save(b"hers") == ("IO" if has_lock else "OK")
 
 
 async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster, autojump_clock):

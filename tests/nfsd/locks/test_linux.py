@@ -69,7 +69,7 @@ def test_contention_waiting_a_takeover_and_a_reboot(machine):
         first.mount_command()
         guest.run(DAEMONS)
         guest.run(f"mkdir -p /mnt; mount.nfs {HOST}:/ /mnt -o vers=3,tcp")
-        ann = Client(2049, ask(Client(2049).create, b"file"))
+        ann = Client(2049, ask(Client(2049).create, b"file"), address="127.0.0.1")  # the server answers for her statd
 
         assert ask(ann.lock, 0, 100, exclusive=False) == GRANTED
         guest.run("flock --nonblock --shared 9 9<>/mnt/file")

@@ -11,7 +11,7 @@ from qunfs.nfsd.records import marked
 from qunfs.nfsd.xdr import uints
 from tests.nfsd.caller import DENIED
 from tests.nfsd.guest_image import UNPACKED, find
-from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
+from tests.nfsd.locks.client import GRANTED, NLM, NOLOCKS, NSM, PATIENCE_S, PORTMAP, Client
 from tests.nfsd.locks.machine import machine_apart
 from tests.support.namespaces import with_own_mounts
 from tests.support.programs import eventually
@@ -103,6 +103,15 @@ def test_over_ipv6_clients_find_it_and_it_finds_them(machine, tmp_path):
         machine.ask(replace(ann, svid=2).lock, block=True)
         machine.ask(ann.unlock)
         server.says("::1 cannot be told that a lock is free: PROC_UNAVAIL")  # that machine's lockd is the server
+
+
+def test_only_a_client_with_a_statd_gets_locks(machine, tmp_path):
+    options = ("--portmapper", "serve", "--contents", tmp_path, "--export", "/ localhost(rw,no_root_squash,insecure)")
+    with machine.nfs(*options) as server:
+        server.mount_command()
+        ann = Client(2049, machine.ask(Client(2049).create, b"statd"))
+        assert machine.ask(ann.lock) == NOLOCKS
+        assert machine.ask(replace(ann, address="127.0.0.1").lock) == GRANTED  # the server answers for that address
 
 
 def test_it_registers_and_displaces_nobody(machine):

@@ -11,7 +11,7 @@ from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
-from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NSM, ROFS
+from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM, ROFS
 from tests.nfsd.locks.conftest import until
 
 
@@ -106,6 +106,14 @@ async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch)
     async with site.serving() as (ann, bob):
         assert await bob.lock() == await bob.unlock() == await ann.lock() == GRANTED
         await until(lambda: listed(site) == ["ann"])
+
+
+async def test_a_client_that_could_not_be_told_of_a_restart_gets_no_lock(site, caplog):
+    async with site.serving() as (ann, bob):
+        site.locks.is_advertised, site.anns.told_port = True, 0
+        assert await ann.lock() == await ann.lock(block=True) == NOLOCKS
+        assert await bob.lock() == GRANTED
+    assert f"{ann.address} cannot be told of a restart, so it gets no locks" in caplog.text
 
 
 async def test_no_lock_is_granted_that_could_not_be_reclaimed(site):
