@@ -10,6 +10,7 @@ from qunfs.blocks.messages import NAMES_MAX, Listed
 
 FILE_NAME: Final = "index.db"
 _FOOTPRINT: Final = f"({{}}.size + {HEADER_BYTES + PAGE_BYTES - 1}) / {PAGE_BYTES} * {PAGE_BYTES}"
+_UNMARK: Final = f"UPDATE marks SET bytes = bytes - {_FOOTPRINT.format('old')} WHERE owner = old.owner;"  # noqa: S608
 _SCHEMA: Final = f"""
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = TRUNCATE;
@@ -36,6 +37,15 @@ CREATE TRIGGER IF NOT EXISTS handed_over AFTER UPDATE ON blocks WHEN new.owner !
     INSERT INTO owners VALUES (new.owner, 1, {_FOOTPRINT.format("new")})
         ON CONFLICT (owner) DO UPDATE SET blocks = blocks + 1, bytes = bytes + excluded.bytes;
 END;
+CREATE TABLE IF NOT EXISTS marks AS
+    SELECT owner, sum({_FOOTPRINT.format("blocks")}) AS bytes FROM blocks WHERE condemned_ns GROUP BY owner;
+CREATE UNIQUE INDEX IF NOT EXISTS marks_by_owner ON marks (owner);
+CREATE TRIGGER IF NOT EXISTS marked AFTER UPDATE ON blocks WHEN new.condemned_ns BEGIN
+    INSERT INTO marks VALUES (new.owner, {_FOOTPRINT.format("new")})
+        ON CONFLICT (owner) DO UPDATE SET bytes = bytes + excluded.bytes;
+END;
+CREATE TRIGGER IF NOT EXISTS unmarked AFTER UPDATE ON blocks WHEN old.condemned_ns BEGIN {_UNMARK} END;
+CREATE TRIGGER IF NOT EXISTS collected AFTER DELETE ON blocks WHEN old.condemned_ns BEGIN {_UNMARK} END;
 COMMIT;
 """  # noqa: S608 - of constants
 _SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name)
@@ -74,9 +84,8 @@ class Index:
         return self._db.execute("SELECT * FROM owners WHERE blocks").fetchall()
 
     def condemned(self) -> list[tuple[int, int]]:
-        """Each client with the bytes of its condemned blocks on the disk.  It reads the whole table."""
-        query = f"SELECT owner, sum({_FOOTPRINT.format('blocks')}) FROM blocks WHERE condemned_ns GROUP BY owner"  # noqa: S608
-        return self._db.execute(query).fetchall()
+        """Each client with the bytes of its condemned blocks on the disk."""
+        return self._db.execute("SELECT * FROM marks").fetchall()
 
     def is_empty(self, segment: int) -> bool:
         """Whether no block is left in a segment."""

@@ -1,8 +1,10 @@
 """What block servers tell of their space, and how far they let it be overdrawn."""
 
+import contextlib
 import errno
 import math
 import random
+import sqlite3
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -127,6 +129,17 @@ def test_condemned_blocks_do_not_count_up_to_a_second_quota(tmp_path):
     assert (pages_left(), store.usage().clients) == (1, {1: 3 * PAGE_BYTES})
     store.delete(first, now())
     assert pages_left() == 4
+
+
+def test_an_index_that_has_not_counted_its_marks_does_so_once(tmp_path):
+    store = opened(tmp_path)
+    store.condemn(fill(store, blocks_of(0, 4, 20))[1:], now())
+    store.close()
+    with contextlib.closing(sqlite3.connect(tmp_path / "index.db")) as db:
+        db.executescript("DROP TRIGGER marked; DROP TRIGGER unmarked; DROP TRIGGER collected; DROP TABLE marks")
+    store = opened(tmp_path, opened(tmp_path))
+    store.quotas = {1: 4 * PAGE_BYTES}
+    assert store.usage().clients == {1: PAGE_BYTES}
 
 
 def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path):

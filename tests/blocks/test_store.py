@@ -63,6 +63,8 @@ def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
                 held, marked = held - gone, marked - gone
             case 4:
                 store = opened(tmp_path, store)
+                store.quotas = {1: 1 << 40}
+                assert store.usage().clients.get(1, 0) == sum(footprint(len(blocks[name])) for name in held - marked)
         assert {name for name in blocks if store.get(name) == blocks[name]} == held
         assert store.usage()[1:3] == (len(held), sum(footprint(len(blocks[name])) for name in held))
     assert {listed.name for listed in store.page(b"") if listed.condemned_ns} == marked
