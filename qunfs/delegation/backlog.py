@@ -23,7 +23,7 @@ _DONE: Final = 2
 _FOLDED: Final = 3
 """It holds the record of an update that takes the place of the last one."""
 _COMMIT: Final = 7
-"""An update with blocks.  Earlier releases, which would not store them, take it for damage."""
+"""An update with blocks."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """After so many new bytes the journal is written anew, without what is done."""
 

@@ -13,6 +13,7 @@ from qunfs.vfs.journal import NAME, JournalFile
 from tests.fuse.samples import SEALED
 
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
+WITH_BLOCKS = Path(__file__).with_name("journal-6b6717a-sealed").read_bytes()
 METHODS = ["dir.create", "attr.setattr", "dir.rename", "dir.symlink", "dir.mkdir", "dir.rmdir"]
 OF_THIS_BOOT = b"qunfs mount journal 1 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
 
@@ -50,9 +51,15 @@ def test_format_1_is_read(tmp_path, data):
     assert [entry.member.method for entry in read(tmp_path, data).entries] == METHODS
 
 
-def test_format_1_is_written(tmp_path, journal, records):
-    journal.close(records)
-    assert (tmp_path / NAME).read_bytes() == SEALED
+def test_format_2_is_read_and_written(tmp_path, journal):
+    found = read(tmp_path, WITH_BLOCKS)
+    assert [(entry.member.method, entry.is_held) for entry in found.entries] == [
+        ("attr.commit", True),
+        ("dir.rename", False),
+    ]
+    assert list(found.entries[0].blocks.values()) == [b"one"]
+    journal.close(found.records())
+    assert (tmp_path / NAME).read_bytes() == WITH_BLOCKS
     assert (tmp_path / NAME).stat().st_mode & 0o777 == 0o600
 
 
@@ -106,7 +113,7 @@ def test_what_a_power_cut_leaves_does_not_count(tmp_path, caplog, data):
 
 def test_another_format_is_refused(tmp_path):
     with pytest.raises(LocalError, match="another release"):
-        read(tmp_path, SEALED.replace(b"journal 1", b"journal 2"))
+        read(tmp_path, SEALED.replace(b"journal 1", b"journal 3"))
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS])
