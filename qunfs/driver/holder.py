@@ -3,7 +3,7 @@
 import logging
 import os
 import time
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -71,6 +71,18 @@ class HoldingClient(QuClient):
         holder = self.holder
         holder.wall_ns = WALL.now()
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
+
+    def hurry(self) -> None:
+        """Begin to send what was gathered: an update is coming that will wait for it."""
+        self._client.wall_ns = WALL.now()
+        self.holder.submit_flush(time.monotonic())
+        self._after_activity()
+        self._wake_pump()
+
+    def _wait_alone(self, waiter: Any) -> None:
+        """Not while the backlog may wait for the block servers, whose replies come by trio."""
+        if not any(entry.is_held for entry in self.holder.backlog.entries):
+            super()._wait_alone(waiter)
 
     async def flush(self) -> None:
         """Wait until the replicas have all that was gathered.  Raises what keeps it from them."""

@@ -116,6 +116,11 @@ class Gathering:
         """Whether a file has gathered changes that must be at the replicas when it is closed."""
         return self.joins_changes and self.is_unsent(obj)
 
+    def hurry(self) -> None:
+        """An update that waits for the queue is going to follow."""
+        if self._client is not None and self._client.holder.backlog.entries:
+            self._client.hurry()
+
     async def flush(self) -> None:
         """Wait until the replicas have all that was acknowledged."""
         if self._client is not None and self._client.holder.backlog.entries:

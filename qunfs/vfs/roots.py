@@ -171,6 +171,7 @@ class Roots:
             if guard not in (None, basis.ctime):
                 raise StatusError(nfsstat3.NFS3ERR_NOT_SYNC)
             guard = basis.ctime
+        self._files.gathering.hurry()  # while the blocks are stored
         whole: dict[int, bytes] = {}
         stored = self._files.now_ns()
         has_time_of_write = new.wrote and new.mtime == file.mtime
