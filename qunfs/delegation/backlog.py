@@ -22,6 +22,7 @@ _SENDING: Final = 1
 _DONE: Final = 2
 _FOLDED: Final = 3
 """It holds the record of an update that takes the place of the last one."""
+_BARRED: Final = 6
 _COMMIT: Final = 7
 """An update with blocks."""
 _JOURNAL_BYTES: Final = 1024 * 1024
@@ -118,6 +119,8 @@ class Backlog:
             self._sending = (fields[1], fields[2], fields[3])
         elif fields[0] == _FOLDED:
             self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
+        elif fields[0] == _BARRED:
+            self._bar(fields[1])
         else:
             self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
 
@@ -189,6 +192,20 @@ class Backlog:
         """On a full disk an empty journal is better than one from which updates would run twice."""
         return self._journal is not None and self._journal.rewrite([])
 
+    def is_barred(self) -> bool:
+        """Whether the first entry is to be dropped now."""
+        return self._sending is None and bool(self.entries) and self.entries[0].is_barred
+
+    def bar(self, places: list[int]) -> None:
+        """Have entries dropped at their turn, also by the next mount."""
+        if places:
+            self._record(pack((_BARRED, places)))
+            self._bar(places)
+
+    def _bar(self, places: list[int]) -> None:
+        for place in places:
+            self.entries[place].is_barred = True
+
     def finish(self, count: int, instead: Operation | None = None) -> None:
         """The chain is over: so many entries leave, and the next one may be replaced."""
         self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
@@ -214,6 +231,9 @@ class Backlog:
     def records(self) -> list[bytes]:
         """The least that a journal must hold."""
         records = [_record_of(entry) for entry in self.entries]
+        barred = [place for place, entry in enumerate(self.entries) if entry.is_barred]
+        if barred:
+            records.append(pack((_BARRED, barred)))
         return records if self._sending is None else [*records, pack((_SENDING, *self._sending))]
 
     def _record(self, record: bytes) -> bool:

@@ -58,10 +58,10 @@ def only_the_writes(member: Operation, refusal: bytes, mtime: int | None) -> Ope
     now = unpack_attributes(msgpack.unpackb(refusal)[2][0][2])
     argument = msgpack.unpackb(member.argument, use_list=False)
     new = parse_changes(argument[0])
-    if not new.wrote:  # a truncation
+    if not new.wrote and now.mtime != mtime:  # a truncation would undo what was written, even if that left the root
         return None
     times = (new.atime, new.mtime) if now.mtime == mtime else (None, now.mtime)
-    changes = (None, None, None, new.size, times[0], times[1], True, new.store, new.generation)
+    changes = (None, None, None, new.size, times[0], times[1], new.wrote, new.store, new.generation)
     return _with_argument(member, [changes, now.ctime, *argument[2:]])
 
 

@@ -47,6 +47,7 @@ class Sender:
         """The objects of those that took no effect at all, and removed files to which others may have given a name."""
         self.on_lost_writes: Callable[[int], None] | None = None
         """Gets each file whose writes the replicas have refused to hear of."""
+        self._drop_barred()
 
     def has_time(self, guess_s: float) -> bool:
         """Whether the backlog may grow, if each chain takes as long as of late, or at first as is guessed."""
@@ -78,12 +79,14 @@ class Sender:
     def ended(self, call: Call, completion: Completion, now: float) -> bool:
         """Take in the outcome of a chain; whether replicas have answered as the holder did."""
         self._is_sending, self._chain_s = False, max(now - self._sent_at, self._chain_s * _FADING)
-        agrees, entries = self._take_in(call, completion, now), self._backlog.entries
-        while entries and entries[0].is_barred:
-            self._lose(entries[0].member, "its file has lost bytes", "is dropped")
+        agrees, refused = self._take_in(call, completion, now), self.refused
+        self._drop_barred()
+        return agrees and self.refused == refused
+
+    def _drop_barred(self) -> None:
+        while self._backlog.is_barred():
+            self._lose(self._backlog.entries[0].member, "its file has lost bytes", "is dropped")
             self._backlog.finish(1)
-            agrees = False
-        return agrees
 
     def _take_in(self, call: Call, completion: Completion, now: float) -> bool:
         backlog, error = self._backlog, completion.error
@@ -135,8 +138,8 @@ class Sender:
         self._tell(f"{describe(member)} was acknowledged and {fate} ({why}); qunfs fsck finds what is left")
         written = written_by(member)
         if written is not None:  # it must not take the place of a good file
-            for entry in self._backlog.entries:
-                entry.is_barred = entry.is_barred or written in named_by(entry.member)
+            entries = self._backlog.entries
+            self._backlog.bar([place for place, entry in enumerate(entries) if written in named_by(entry.member)])
             if self.on_lost_writes is not None:
                 self.on_lost_writes(written)
 

@@ -48,6 +48,7 @@ class Gathering:
     ) -> None:
         self._client = client
         self.outbox: Final = outbox
+        self.unstored: Final = {} if outbox is None else outbox.refusals
         self._lost_at_start: Final[list[int]] = []
         if client is not None:
             client.holder.sender.on_lost_writes = self._lost_at_start.append

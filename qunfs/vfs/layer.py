@@ -83,13 +83,20 @@ class FileLayer:
         return self.locker is not None and (obj in self.locker.keepers or bool(self.locker.held()))
 
     def _commit_refused(self, obj: int) -> None:
-        """A queued one."""
+        """A queued one.  Unless its blocks were refused, the file has another writer's bytes, and those are whole."""
         self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
+        if self._replication is not None and obj in self._gathering.unstored:
+            self._replication.nursery.start_soon(self._note_unstored, obj)
         file = self._files.find(obj)
         if file is not None and file.replicated is not None and not file.removed:
             file.replicated.root_ctime = 0  # so the true root is followed, although it may be older
             file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
             self._kernel.misplaced(file)
+
+    async def _note_unstored(self, obj: int) -> None:
+        if (why := self._gathering.unstored.get(obj)) is not None:
+            await self._notes.leave(obj, *why)
+            self._gathering.unstored.pop(obj, None)
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""
@@ -370,6 +377,7 @@ class FileLayer:
                     raise
                 if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
                     await gathering.flush()
+                await self._note_unstored(file.object)
         if handle.writes:
             refused, handle.refused = handle.refused, gathering.refused
             if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:

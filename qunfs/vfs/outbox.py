@@ -19,7 +19,7 @@ from qunfs.driver.holder import HoldingClient
 from qunfs.driver.wall_clock import WALL
 from qunfs.objects.contents import FRESH_NS
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.protocol.model.operation import Answer, Call
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 
 log = logging.getLogger(__name__)
 
@@ -48,6 +48,8 @@ class Outbox:
         self._servers, self._space, self._grace_s = servers, space, grace_s
         self._allowed: float = _CARRIED_MIN
         """What the block servers take well within a recall, by the last time."""
+        self.refusals: Final[dict[int, tuple[Credentials, Exception]]] = {}
+        """By file, whose blocks could not be stored and why, until somebody takes note of it."""
         self._has_work, self._is_awaited = trio.Event(), trio.Event()
         self._holder.on_awaited = self._hurry
 
@@ -112,7 +114,9 @@ class Outbox:
                 for entry in commits:
                     await self._store([entry])
                 return
-            log.error("object %x: what was written to it cannot be stored: %s", commits[0].member.home, error)
+            commit = commits[0].member
+            log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
+            self.refusals[commit.home] = commit.credentials, error.with_traceback(None)
             stored = NEVER
         else:
             self._note_pace(sum(map(len, blocks.values())), trio.current_time() - began)

@@ -3,10 +3,12 @@
 import errno
 import fcntl
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import block_pid
 from qunfs.vfs.journal import JournalFile
 from tests.contents.machines import opened
@@ -124,3 +126,17 @@ def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site,
         assert carried(mount)
     found = other.view(path).stat()
     assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)
+
+
+def test_no_mount_renames_a_file_whose_blocks_were_refused(site, holder, other, here):
+    os.kill(block_pid(site.cluster, 0), signal.SIGSTOP)
+    (here / "tmp").write_text("new, and never stored")
+    with lying(site.cluster, 0, "full"), refused(errno.EIO):
+        fsync(here)
+    (here / "later").touch()
+    fsync(here)
+    (other.view(here) / "later").unlink()  # by then the note is there
+    for view in (other.view(here), here):
+        with pytest.raises(OSError, match=r"No space|Input/output"):
+            (view / "tmp").rename(view / "conf")
+        assert (view / "conf").read_text() == "old"

@@ -138,7 +138,7 @@ async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, block
 
 @pytest.mark.parametrize(
     ("mine", "theirs", "left"),
-    [(b"mine", None, b"mine"), (b"mine", b"theirs", b"theirs"), (b"", None, b"old"), (b"", b"old", b"old")],
+    [(b"mine", None, b"mine"), (b"mine", b"theirs", b"theirs"), (b"", None, b""), (b"", b"old", b"old")],
     ids=["write after chmod", "write after write", "truncation after chmod", "truncation after an equal write"],
 )
 async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, left) -> None:
@@ -151,3 +151,19 @@ async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, 
     successor.flush()
     assert (root_at(stage, FILE), successor.client.sender.refused) == (root_of(left), left != mine)
     assert stage.other.do(stat(FILE)).attributes(FILE).mode == (0o600 if theirs is None else 0o777)
+
+
+@pytest.mark.parametrize("records_lost", range(1, 5))
+async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, blocks, store, records_lost) -> None:
+    blocks.is_full = True
+    gather(holder, NEW, b"bad")
+    holder.do(chmod(DIR, 0o770))
+    holder.do(rename(DIR, b"tmp", NEW, b"file", FILE))
+    await store(holder)
+    holder.flush()
+    del holder.journal.records[-records_lost:]
+    successor = holder.restart()
+    await store(successor)
+    successor.flush()
+    assert successor.do(stat(FILE)).ok
+    assert successor.log
