@@ -69,6 +69,10 @@ class QuClient(Driver[Client]):
         """An object is no more, so that its histories need not be kept."""
         self._client.removed(obj)
 
+    def can_update(self, obj: int) -> bool:
+        """Whether the histories are held that an update of an object must show."""
+        return self._client.can_update(obj)
+
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and tell the observers how it went."""
         client, began, before = self._client, time.monotonic(), self._answered_locally()

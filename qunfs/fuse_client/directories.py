@@ -5,25 +5,28 @@ removed would come back to life in the kernel's cache.  A listing from the start
 directory known whole, and where lookups find nothing time and again a small one is made just for that.
 """
 
-from collections.abc import Sequence
+import math
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Final, TypeGuard
+from typing import Final
 
+from qunfs.fuse_client.ahead import Ahead
+from qunfs.fuse_client.pages import PAGE_BYTES as PAGE_BYTES
+from qunfs.fuse_client.pages import Page, Pages, named, shows_ids
+from qunfs.fuse_client.paths import together
+from qunfs.fuse_client.removals import Removals
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import COOKIE_VERIFIER, entryplus3, fattr3, nfsstat3
-from qunfs.objects.permissions import SEARCH, granted
+from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import check
 from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import Mark, NameCache
 
-PAGE_BYTES: Final = 65_536
-"""What one READDIRPLUS asks for; the kernel takes 4 KiB at a time."""
-
 SMALL_BYTES: Final = 4096
 """What a listing asks for that nobody may want to read on: one that only looks for names, and one after seekdir(3)."""
 
-_DOTS: Final = (b".", b"..")
+AT_ONCE_S: Final = 0.05
+"""A page that came with the open serves a read that follows so soon.  Any later one sees what has changed since."""
 
 
 @dataclass(eq=False, slots=True)
@@ -48,10 +51,17 @@ class OpenDirectory:
     """The cookie up to which all entries were seen."""
     mark: Mark | None = None
     """Set if those are knowledge."""
+    brought: Page | None = None
+    """The first page, if it came with the open and was not read yet."""
+    opened: float = -math.inf
+    """When that open was answered."""
+    first: READDIR3res | None = None
+    """The names of the first page, until the kernel asks for more than it has got at first."""
 
     def drop_page(self) -> None:
         """The directory changed."""
         self.page, self.position, self.eof = (), {}, False
+        self.brought = self.first = None
 
 
 class Directories:
@@ -62,6 +72,9 @@ class Directories:
         self._files = files
         self._names = names
         self._open: dict[int, set[OpenDirectory]] = {}
+        self.pages: Final = Pages(service, files)
+        self.ahead: Final = Ahead(service, files, self.pages)
+        self.removals: Final = Removals(service, files, self.pages, self.ahead)
 
     def open(self, obj: int, credentials: Credentials, thread: int) -> OpenDirectory:
         """A new listing."""
@@ -69,8 +82,31 @@ class Directories:
         self._open.setdefault(obj, set()).add(directory)
         return directory
 
+    async def open_after(
+        self, obj: int, credentials: Credentials, thread: int, check_path: Callable[[], Awaitable[None]]
+    ) -> OpenDirectory:
+        """The same once the path is found right.  If a read is expected, its page is fetched in that round trip."""
+        first_page = self.ahead.first_page(obj, credentials)
+        if first_page is None:
+            await check_path()
+            return self.open(obj, credentials, thread)
+        directory = self.open(obj, credentials, thread)
+
+        async def bring() -> None:
+            directory.brought = await first_page()
+
+        try:
+            await together(check_path, bring)
+        except BaseException:
+            self.release(directory)
+            raise
+        directory.opened = self._files.cache.now()
+        return directory
+
     def release(self, directory: OpenDirectory) -> None:
         """The listing was closed."""
+        if directory.first is not None:  # rm looks whether a directory is empty, and then opens it again
+            self.ahead.keep(directory.object, directory.credentials, directory.first)
         listings = self._open[directory.object]
         listings.discard(directory)
         if not listings:
@@ -78,11 +114,17 @@ class Directories:
 
     def changed(self, obj: int) -> None:
         """This mount changed a directory."""
+        self.ahead.drop(obj)
         for directory in self._open.get(obj, ()):
             directory.drop_page()
 
     async def after(self, directory: OpenDirectory, cookie: int) -> tuple[Sequence[entryplus3], float]:
         """Some entries after a cookie (0: from the start, as things are now), none at the end; and when asked for."""
+        brought, cache = directory.brought, self._files.cache
+        directory.brought = directory.first = None
+        if brought and not cookie and cache.now() - directory.opened < AT_ONCE_S and brought.asked > cache.outdated:
+            self._turn_to(directory, 0, brought)
+            return directory.page, directory.asked
         index = directory.position.get(cookie) if cookie else None
         if index is None or (index == len(directory.page) and not directory.eof):
             await self._fetch(directory, cookie)
@@ -95,43 +137,34 @@ class Directories:
             return
         asked = self._files.cache.now()
         result = await self._service.readdir(credentials, obj, 0, COOKIE_VERIFIER, SMALL_BYTES)
-        if result.status != nfsstat3.NFS3_OK or not _shows_ids(result.dir_attributes, credentials):
+        if result.status != nfsstat3.NFS3_OK or not shows_ids(result.dir_attributes, credentials):
             return  # may be searched but not read, or the other way round by now
-        bindings = [(entry.name, entry.fileid) for entry in result.entries if entry.name not in _DOTS]
+        bindings = [(entry.name, entry.fileid) for entry in named(result.entries)]
         mark = self._names.found(result.dir_attributes, bindings, asked)
         if result.eof and mark is not None:
             self._names.listed(obj, mark)
 
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
-        asked = self._files.cache.now()
-        size = PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES
-        result = await self._service.readdirplus(
-            directory.credentials, directory.object, cookie, directory.verifier, size, size
-        )
-        check(result.status)
-        self._files.learn(result.dir_attributes, asked)
-        for entry in result.entries:
-            self._files.learn(entry.name_attributes, asked)
-        if result.dir_attributes is not None:
-            self._files.accessed(result.dir_attributes)
-        if _shows_ids(result.dir_attributes, directory.credentials):
-            bindings = [(entry.name, entry.name_handle) for entry in result.entries if entry.name not in _DOTS]
-            mark = self._names.found(result.dir_attributes, bindings, asked)
+        asked, who, obj = self._files.cache.now(), directory.credentials, directory.object
+        names = await self.pages.names(who, obj, cookie, PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES)
+        check(names.status)
+        self.ahead.listed(who, names, walks=False)
+        self._turn_to(directory, cookie, await self.pages.complete(who, obj, names, asked))
+
+    def _turn_to(self, directory: OpenDirectory, cookie: int, page: Page) -> None:
+        names, entries = page.names, page.entries
+        mark = self.pages.learn(page, directory.credentials)
+        if names.dir_attributes is not None:
+            self._files.accessed(names.dir_attributes)
+        directory.end = entries[-1].cookie if entries else cookie
+        if shows_ids(names.dir_attributes, directory.credentials):
             unbroken = cookie == 0 or (cookie <= directory.reached and mark == directory.mark)
-            directory.mark = mark if unbroken else None
-            directory.reached = result.entries[-1].cookie if result.entries else cookie
-            if result.eof and directory.mark is not None:
+            directory.mark, directory.reached = mark if unbroken else None, directory.end
+            if names.eof and directory.mark is not None:
                 self._names.listed(directory.object, directory.mark)
-        directory.verifier = result.cookieverf
-        directory.end = result.entries[-1].cookie if result.entries else cookie
-        directory.page, directory.eof, directory.asked = result.entries, result.eof, asked
-        directory.position = {entry.cookie: index + 1 for index, entry in enumerate(result.entries)}
+            self.removals.listed(directory.object, names, is_first=cookie == 0)
+        directory.verifier, directory.first = names.cookieverf, None if cookie else names
+        directory.page, directory.eof, directory.asked = entries, names.eof, page.asked
+        directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}
         if cookie:
             directory.position[cookie] = 0
-
-
-def _shows_ids(attributes: fattr3 | None, cred: Credentials) -> TypeGuard[fattr3]:
-    """Whether a listing shows whose names these are, which it does to who may search the directory."""
-    if attributes is None:
-        return False
-    return cred.uid == 0 or bool(granted(attributes.mode, attributes.uid, attributes.gid, cred) & SEARCH)

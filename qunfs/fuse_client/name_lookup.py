@@ -116,9 +116,10 @@ class NameLookup:
             self._paths.arrived(thread, parent, name, entry.st_ino)
             entry.entry_timeout = 0
         else:
-            entry = self.from_cache(parent, name, credentials, thread) or await self.from_service(
-                parent, name, credentials, thread
-            )
+            cached = self.from_cache(parent, name, credentials, thread)
+            if cached is None and await self._directories.ahead.missed(parent, name, credentials, thread):
+                cached = self.from_cache(parent, name, credentials, thread)
+            entry = cached or await self.from_service(parent, name, credentials, thread)
         if is_directory(entry.st_ino) and name != b"..":
             await self._dentries.make_way(parent, entry.st_ino)
         return entry

@@ -117,6 +117,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
         files.keeps_atimes = noatime
         self._directories = directories = Directories(service, files, names)
+        self.ahead: Final = directories.ahead
         self._last_lookup = LastLookup(self._cache.now)
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
@@ -203,6 +204,8 @@ class QunfsOperations(pyfuse3.Operations):
         cached = self._cache.fresh(inode)
         if cached is not None:
             return await self._pages.before_answer(self._attributes.entry(*cached))
+        for place in self._attributes.places.of(inode)[-1:]:
+            await self.ahead.missed(place.directory, place.name, self._credentials.of(ctx), ctx.pid)
         began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
         if asked >= began:  # fetched just now, perhaps for the permission check of an open
@@ -253,6 +256,8 @@ class QunfsOperations(pyfuse3.Operations):
     @retried(opens=False)
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        if target := self._directories.pages.target(inode, ctx.pid):
+            return target
         return await self._opener.readlink(self._service, inode, self._credentials.of(ctx), ctx.pid)
 
     @handler
@@ -285,11 +290,13 @@ class QunfsOperations(pyfuse3.Operations):
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode, name)
+        await self._directories.removals.before(parent_inode, name, self._credentials.of(ctx), ctx.pid, self.paths)
         unlink = partial(self._namespace.unlink, parent_inode, name, ctx)
         await self._unlinking.run(parent_inode, name, self._credentials.of(ctx), unlink)
 
     @handler
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
+        await self._directories.removals.before(parent_inode, name, self._credentials.of(ctx), ctx.pid, self.paths)
         await self._namespace.rmdir(parent_inode, name, ctx)
 
     @handler
@@ -416,8 +423,8 @@ class QunfsOperations(pyfuse3.Operations):
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         number = next(self._numbers)
         self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
-        await self._opener.opendir(inode, self._credentials.of(ctx), ctx.pid)
-        self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
+        request = inode, self._credentials.of(ctx), ctx.pid
+        self._listings[number] = await self._directories.open_after(*request, partial(self._opener.opendir, *request))
         return number
 
     @handler
@@ -458,6 +465,8 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
+        if self._directories.pages.lacks_xattrs(inode, self._credentials.of(ctx)):
+            return ()
         return await self._xattrs.listxattr(inode, ctx)
 
     @handler

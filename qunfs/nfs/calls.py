@@ -143,6 +143,8 @@ class Procedures:
         self._core, self._n, self._randbits = core, n, randbits
         self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
         """Tells a core that caches something of objects."""
+        self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
+        """Whether the core could send an update of an object without asking for its histories first."""
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
         self._receipt: tuple[bytes, int] | None = None

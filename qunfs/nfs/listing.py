@@ -1,6 +1,8 @@
 """READDIR and READDIRPLUS: a page is one query; READDIRPLUS fetches the attributes of a page with one more batch."""
 
-from typing import Any, Final
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
 
 from qunfs.nfs.calls import Procedures, Reply, not_a_directory, parse_answer, query_call
 from qunfs.nfs.types import (
@@ -15,6 +17,7 @@ from qunfs.nfs.types import (
     nfsstat3,
 )
 from qunfs.objects.codes import COOKIE_MAX
+from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 
@@ -27,6 +30,7 @@ _ENTRY_BYTES: Final = 24
 _ENTRYPLUS_BYTES: Final = _ENTRY_BYTES + 88 + 16
 """XDR bytes of an entryplus3 besides the name: attributes and an 8-byte handle more."""
 
+_BATCH: Final = DEFAULT_LIMITS.queries_per_message_max
 _ENTRIES_MAX: Final = 1 << 16
 _COUNT_MAX: Final = (1 << 32) - 1
 """count3 is a 32-bit word (RFC 1813, section 2.5)."""
@@ -34,17 +38,26 @@ _COUNT_MAX: Final = (1 << 32) - 1
 _DOTS: Final = (b".", b"..")
 
 
+class Details(NamedTuple):
+    """What a listing finds of an entry."""
+
+    attributes: fattr3 | None
+    """None if it went away since the names were read."""
+    target: bytes = b""
+    is_plain: bool = False
+    """Whether it was asked for extended attributes, and has none."""
+
+
 class ListingProcedures(Procedures):
     """Procedures that list directories; cookies stay valid for as long as their directory exists."""
 
     async def readdir(self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, count: int) -> READDIR3res:
         """READDIR (RFC 1813, section 3.3.16); ``count``: bytes that the reply may take."""
-        reply = await self._page(cred, dir, cookie, cookieverf, count, _ENTRIES_MAX, _ENTRY_BYTES)
-        if not reply.ok:
-            return READDIR3res(reply.status, reply.attributes(dir))
-        page, eof = reply.result
-        entries = tuple(entry3(obj, name, at, ftype3(kind)) for name, obj, kind, at in page)
-        return READDIR3res(reply.status, reply.attributes(dir), COOKIE_VERIFIER, entries, eof)
+        return _names(dir, await self._page(cred, dir, cookie, cookieverf, count, _ENTRIES_MAX, _ENTRY_BYTES))
+
+    async def page(self, cred: Credentials, dir: nfs_fh3, cookie: int, maxcount: int) -> READDIR3res:
+        """The names that READDIRPLUS would give."""
+        return _names(dir, await self._page(cred, dir, cookie, COOKIE_VERIFIER, maxcount, _BATCH, _ENTRYPLUS_BYTES))
 
     async def readdirplus(
         self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, dircount: int, maxcount: int
@@ -54,12 +67,12 @@ class ListingProcedures(Procedures):
         ``maxcount``: bytes that the reply may take; ``dircount``: bytes that names, ids and cookies may take of them.
         ``..`` has no attributes: it would cost a round trip, and nobody wants them.
         """
-        most = DEFAULT_LIMITS.queries_per_message_max
-        reply = await self._page(cred, dir, cookie, cookieverf, maxcount, most, _ENTRYPLUS_BYTES)
+        reply = await self._page(cred, dir, cookie, cookieverf, maxcount, _BATCH, _ENTRYPLUS_BYTES)
         if not reply.ok:
             return READDIRPLUS3res(reply.status, reply.attributes(dir))
         page, eof = _within(dircount, *reply.result)
-        attributes = await self._attributes_of(cred, {obj for name, obj, _, _ in page if name not in _DOTS})
+        details = await self.describe(cred, {obj for name, obj, _, _ in page if name not in _DOTS})
+        attributes = {obj: told.attributes for obj, told in details.items()}
         attributes[dir] = reply.attributes(dir)
         entries = tuple(
             entryplus3(obj, name, at, attributes.get(obj), obj, ftype3(kind)) for name, obj, kind, at in page
@@ -76,11 +89,48 @@ class ListingProcedures(Procedures):
         argument: Any = (cookie, most, min(max(count, 0), _COUNT_MAX) - _RESULT_BYTES, overhead)
         return await self._query(cred, "dir.readdir", dir, argument, large=True)
 
-    async def _attributes_of(self, cred: Credentials, objects: set[int]) -> dict[int, fattr3 | None]:
-        """Attributes of many objects; None of those that went away since the page was read."""
-        order = sorted(objects)
-        answers = await self._query_all([query_call(cred, "attr.getattr", obj) for obj in order]) if order else []
-        return {obj: parse_answer(answer.value).attributes(obj) for obj, answer in zip(order, answers, strict=True)}
+    async def describe(
+        self,
+        cred: Credentials,
+        objects: Iterable[int],
+        links: Collection[int] = (),
+        *,
+        xattrs: bool = False,
+        for_update: bool = False,
+    ) -> dict[int, Details]:
+        """Attributes of many objects, with the targets of the ``links`` among them.
+
+        ``xattrs``: find out which of the others have no extended attributes.  ``for_update``: see ``Call``.
+        """
+        order, usual = sorted(objects), "attr.listxattr" if xattrs else "attr.getattr"
+        calls = [query_call(cred, "attr.readlink" if obj in links else usual, obj) for obj in order]
+        if for_update:
+            calls = [replace(call, for_update=True) for call in calls]
+        details = {}
+        for obj, answer in zip(order, await self._query_all(calls) if calls else [], strict=True):
+            reply = parse_answer(answer.value)
+            target = reply.result if reply.ok and obj in links else b""
+            details[obj] = Details(reply.attributes(obj), target, reply.ok and reply.result == ())
+        return details
+
+    def batches(self, objects: Iterable[int]) -> list[list[int]]:
+        """Objects in parts that :meth:`describe` needs one round trip for."""
+        groups: dict[int, list[int]] = {}
+        for obj in objects:
+            groups.setdefault(obj % self._n, []).append(obj)
+        return [group[first : first + _BATCH] for group in groups.values() for first in range(0, len(group), _BATCH)]
+
+    async def take(self, cred: Credentials, obj: nfs_fh3) -> None:
+        """Ask for an object to be delegated to the lease of the core."""
+        await self._update(cred, TAKE, (obj,), None, home=obj)
+
+
+def _names(dir: nfs_fh3, reply: Reply) -> READDIR3res:
+    if not reply.ok:
+        return READDIR3res(reply.status, reply.attributes(dir))
+    page, eof = reply.result
+    entries = tuple(entry3(obj, name, at, ftype3(kind)) for name, obj, kind, at in page)
+    return READDIR3res(reply.status, reply.attributes(dir), COOKIE_VERIFIER, entries, eof)
 
 
 def _within(dircount: int, page: list[Any], eof: bool) -> tuple[list[Any], bool]:

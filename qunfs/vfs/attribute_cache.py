@@ -5,6 +5,7 @@ on carries only the rest of that time, so that nothing is ever older than the at
 every change of an object, which tells older attributes from newer ones when replies overtake each other.
 """
 
+import math
 import time
 from collections import OrderedDict
 from collections.abc import Callable
@@ -34,6 +35,8 @@ class AttributeCache:
         """To be read before attributes are asked for, and passed to :meth:`learn` with them."""
         self._capacity = capacity
         self._known: OrderedDict[int, tuple[fattr3, float]] = OrderedDict()
+        self.outdated = -math.inf
+        """When :meth:`forget_fresh` was last called."""
 
     def learn(self, attributes: fattr3 | None, asked: float) -> None:
         """Keep attributes that a service gave, unless newer ones are known."""
@@ -60,7 +63,8 @@ class AttributeCache:
 
     def forget_fresh(self) -> list[int]:
         """Drop all that would still serve; their objects.  Only what was learned lately is looked at."""
-        oldest, fresh = self.now() - self._lifetime_s, []
+        self.outdated = self.now()
+        oldest, fresh = self.outdated - self._lifetime_s, []
         for obj, (_, asked) in reversed(self._known.items()):
             if asked < oldest - _SLOW_S:
                 break

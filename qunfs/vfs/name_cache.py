@@ -104,9 +104,13 @@ class NameCache:
         """``lifetime_s``: the entry time-out; 0: hints only."""
         self._capacity = capacity
         self._lifetime_s = lifetime_s
+        self.is_believed: Final = lifetime_s > 0
+        """Whether anything can be knowledge."""
         self._now = now
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
+        self._last_keys: dict[int, tuple[int, bytes]] = {}
+        """By object, the key in ``_bound`` that was bound to it last, while it still is."""
         self._removed: deque[tuple[int, bytes]] = deque()
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._updating: dict[int, int] = {}
@@ -123,7 +127,8 @@ class NameCache:
     def forget(self, directory: int, name: bytes) -> None:
         """A name may be bound to anything, and so may any other of its directory."""
         self.drop(directory)
-        self._bound.pop((directory, name), None)
+        if held := self._bound.pop((directory, name), None):
+            self._unbound((directory, name), held[0])
 
     def hint(self, directory: int, name: bytes) -> int | None:
         """The object that a name is believed to be bound to, ABSENT for none, None when nothing is known."""
@@ -135,8 +140,9 @@ class NameCache:
         return self.hint(directory, name) or None
 
     def name_of(self, obj: int) -> bytes | None:
-        """The name that was last seen bound to an object.  It may look at all."""
-        return next((name for (_, name), (bound, _) in reversed(self._bound.items()) if bound == obj), None)
+        """The name that was last seen bound to an object, unless it has lost that one."""
+        key = self._last_keys.get(obj)
+        return None if key is None else key[1]
 
     # --- knowledge ----------------------------------------------------------------------------------------------------
 
@@ -172,7 +178,7 @@ class NameCache:
         """
         directory = attributes.fileid
         known = self._directories.get(directory)
-        if known is None and self._lifetime_s > 0:
+        if known is None and self.is_believed:
             known = self._begin(attributes, asked)
         if known is None or not self._confirm(known, attributes, asked):
             for name, obj in bindings:
@@ -185,7 +191,7 @@ class NameCache:
 
     def made(self, attributes: fattr3, asked: float) -> None:
         """This mount made a directory, which had these attributes when it was empty."""
-        if self._lifetime_s > 0 and attributes.fileid not in self._directories:
+        if self.is_believed and attributes.fileid not in self._directories:
             self._begin(attributes, asked).whole = True
 
     def updating(self, directory: int) -> None:
@@ -299,16 +305,25 @@ class NameCache:
 
     def _bind(self, directory: int, name: bytes, obj: int, epoch: int) -> None:
         key, bound = (directory, name), self._bound
-        is_removal = obj == ABSENT and self.hint(directory, name)
+        before = self.hint(directory, name)
         bound[key] = (obj, epoch)
         bound.move_to_end(key)
-        if is_removal:
+        if before:
+            self._unbound(key, before)
+        if obj != ABSENT:
+            self._last_keys[obj] = key
+        elif before:
             self._removed.append(key)
             if len(self._removed) > REMOVED_MAX and self.hint(*(oldest := self._removed.popleft())) == ABSENT:
                 del bound[oldest]
         if len(bound) > self._capacity:
-            (loser, _), (lost, its_epoch) = bound.popitem(last=False)
-            known = self._directories.get(loser)
+            loser, (lost, its_epoch) = bound.popitem(last=False)
+            self._unbound(loser, lost)
+            known = self._directories.get(loser[0])
             if lost != ABSENT and known is not None and known.epoch == its_epoch:
                 known.whole = False
                 known.losses += 1
+
+    def _unbound(self, key: tuple[int, bytes], obj: int) -> None:
+        if self._last_keys.get(obj) == key:
+            del self._last_keys[obj]

@@ -78,3 +78,10 @@ def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -
 def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
     assert not Job(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
     assert Job(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results
+
+
+def test_cold_steps_run_on_one_tree(tmp_path: Path) -> None:
+    job = Job(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)
+    assert [step.name for step in job.steps if step.cold] == ["cold-ls", "cold-git-status", "cold-rm"]
+    with pytest.raises(LocalError, match="output of cold-ls differs"):
+        job.check_output(steps_for(["cold-ls"])[-1], [])

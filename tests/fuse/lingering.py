@@ -6,6 +6,7 @@ publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has it
 
 import os
 import sys
+from contextlib import nullcontext
 from unittest.mock import patch
 
 from qunfs.cli.main import main
@@ -13,6 +14,8 @@ from qunfs.protocol.model.operation import AGO_MAX_NS
 
 AGO_MAX = "TEST_AGO_MAX_NS"
 """In the environment, so that a test need not keep a file open for a minute."""
+FAR = "TEST_FAR"
+"""In the environment: the mount takes its replicas for distant ones."""
 
 if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
@@ -23,5 +26,6 @@ if __name__ == "__main__":
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
+        patch("qunfs.fuse_client.pages.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
     ):
         main()

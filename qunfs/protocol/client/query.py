@@ -63,6 +63,7 @@ def _item(context: ClientContext, call: Call) -> Item:
 
 def _fetch(context: ClientContext, items: list[Item]) -> Running:
     order = context.trust.preference(items[0].operation.objects[0]).to_ask
+    want_auth = len(items) == 1 or items[0].call.for_update
     attempt = 0
     pending = items
     while pending:
@@ -74,7 +75,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         asked_for_all = [item for item in pending if item.everyone_whole]
         asked_by_name = [item for item in pending if item.at is not None]
         views_max = context.limits.views_tried_max
-        phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, len(items) == 1, views_max)
+        phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, want_auth, views_max)
         yield phase
         if phase.contradicted:
             context.trust.contradicted(phase.contradicted)

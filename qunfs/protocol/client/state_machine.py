@@ -170,6 +170,10 @@ class Client:
         """An object is no more, so that its histories need not be kept."""
         self._context.cache.removed(obj, self._queues)
 
+    def can_update(self, obj: int) -> bool:
+        """Whether the histories are held that an update of an object must show."""
+        return self._context.planner.method_views((obj,), frozenset()) is not None
+
     def connected(self, server: int, now: float) -> None:
         """A connection to a server is up."""
         self._now = now

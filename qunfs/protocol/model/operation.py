@@ -514,6 +514,8 @@ class Call:
     """For updates: asked before each attempt, which waits a few seconds for a yes.  OutcomeUnknown if none comes."""
     guard: Callable[[], bytes] | None = None
     """For updates that may be queued: gives the claims that must not be revoked before they run."""
+    for_update: bool = False
+    """For queries in a batch: an update will follow, so histories are to come with MACs, as for a single query."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""

@@ -39,6 +39,8 @@ _COMMIT: Final = (
     "git -c user.name=qunfs -c user.email=qunfs@example.org -c maintenance.auto=false -c gc.auto=0 commit -qm tree && "
     "git rev-parse 'HEAD^{tree}'"
 )
+_STATUS: Final = "git -C tree status --porcelain"
+_LS: Final = "ls -lR tree/lib | grep ^- | tr -s ' ' | cut -d ' ' -f 1,5,9"
 _RSYNC: Final = 'rsync -a --itemize-changes "$SOURCE/tree/lib/" copy'
 
 STEPS: Final = (
@@ -47,7 +49,7 @@ STEPS: Final = (
     Step("md5sum", ("find", "md5sum"), _MD5SUM, ("untar",)),
     Step("git-commit", ("git",), _COMMIT, ("untar",)),
     Step("git-clone", ("git",), 'git clone -q --no-local "$SOURCE/tree" clone', result="clone/lib"),
-    Step("git-status", ("git",), "git -C tree status --porcelain", ("untar", "git-commit")),
+    Step("git-status", ("git",), _STATUS, ("untar", "git-commit")),
     Step("make", ("make",), 'make -s -j2 -f "$SOURCE/Makefile"', ("untar",), "mkdir build", "build"),
     Step("rsync", ("rsync",), _RSYNC, result="copy"),
     Step("rsync-again", ("rsync",), _RSYNC, ("rsync",)),
@@ -76,6 +78,9 @@ ON_REQUEST: Final = (
     Step("sqlite-select", (), f"{_SQLITE} select", ("sqlite-insert",)),
     Step("rm-all", ("rm",), "rm -rf tree && test ! -e tree", ("untar", "git-commit"), removes="tree"),
     Step("postmark", ("postmark", "grep"), _POSTMARK, before="mkdir postmark"),
+    Step("cold-ls", ("ls", "grep", "tr", "cut"), _LS, ("untar",), cold=True),
+    Step("cold-git-status", ("git",), _STATUS, ("untar", "git-commit"), cold=True),
+    Step("cold-rm", ("rm",), "rm -rf tree/lib && test ! -e tree/lib", ("untar",), cold=True, removes="tree"),
 )
 """Each statement of SQLite is a transaction."""
 

@@ -1,0 +1,342 @@
+"""Fetching ahead: the round trips in a row that programs wait for, and that they see nothing older for it.
+
+The handlers run on real replicas in this process, by a simulated clock, and a few lines stand in for the kernel.
+"""
+
+import errno
+import random
+import stat
+from collections import Counter
+from functools import partial
+from types import SimpleNamespace
+
+import pyfuse3
+import pytest
+import trio
+
+from qunfs.fuse_client import ahead, operations, pages, purposes
+from qunfs.fuse_client.directories import AT_ONCE_S
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.attribute_cache import AttributeCache
+from qunfs.vfs.contents import ContentStore
+from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.support.replicated_qu import Replicas, ReplicatedQu
+
+FAR_S, NEAR_S = 0.01, 0.001
+OWNER = Credentials(1000, 1000)
+NUMBERS = {purpose: number for number, purpose in purposes._PURPOSES.items()}
+STAT, OPEN, READLINK = NUMBERS[purposes.Purpose.LOOKS], NUMBERS[purposes.Purpose.OPENS], purposes._READLINKS[0]
+
+
+class Distant(ReplicatedQu):
+    """Answers come late by the time of their round trips."""
+
+    round_trip_s = FAR_S
+
+    def can_update(self, obj):
+        return self.client.can_update(obj)
+
+    async def query(self, *calls):
+        return await self._ask("query", calls, partial(self.client.submit_query, calls))
+
+    async def update(self, call):
+        self.replicas.now += 0.001
+        self.client.wall_ns = self.replicas.wall_ns
+        return await self._ask("update", (call,), partial(self.client.submit_update, call))
+
+    async def _ask(self, kind, calls, submit):
+        self.calls.append((kind, calls))
+        before = self.round_trips
+        submit(self.replicas.now)
+        answer = self.replicas.result(self.client, self.ask)
+        await trio.sleep((self.round_trips - before) * self.round_trip_s)
+        return answer
+
+
+class Site:
+    """A cold mount, a program on it, and another client."""
+
+    def __init__(self, store):
+        replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
+        bits = random.Random(1).getrandbits
+        self.other, self.core = MetadataService(ReplicatedQu(replicas, 1), 6, bits), Distant(replicas, 2)
+        self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
+        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, pid=1 << 30), STAT
+
+    async def file(self, directory, name):
+        return (await self.other.create(OWNER, directory, name, createmode3.GUARDED, sattr3(mode=0o644))).obj
+
+    async def tree(self, parent, name, files, widths=()):
+        top = (await self.other.mkdir(OWNER, parent, name, sattr3(mode=0o755))).obj
+        for number in range(files):
+            await self.file(top, b"f%d" % number)
+        for number in range(widths[0] if widths else 0):
+            await self.tree(top, b"d%d" % number, files, widths[1:])
+        return top
+
+    async def waits(self, program):
+        """Its round trips in a row."""
+        self.core.calls.clear()
+        began = trio.current_time()
+        await program
+        return round((trio.current_time() - began) / self.core.round_trip_s)
+
+    def asked(self):
+        return Counter(call.method for _, calls in self.core.calls for call in calls)
+
+    async def stat(self, directory, name):
+        entry = await self.mount.lookup(directory, name, self.user)
+        return entry if entry.attr_timeout else await self.mount.getattr(entry.st_ino, self.user)
+
+    async def stat_all(self, directory, files, widths=()):
+        for number in range(files):
+            await self.stat(directory, b"f%d" % number)
+        for number in range(widths[0] if widths else 0):
+            await self.stat_all((await self.stat(directory, b"d%d" % number)).st_ino, files, widths[1:])
+
+    async def read(self, handle, *, whole=True):
+        shown = []
+        await self.mount.readdir(handle, 0, shown)
+        while whole:
+            count = len(shown)
+            await self.mount.readdir(handle, shown[-1][2], shown)
+            whole = len(shown) > count
+        await self.mount.releasedir(handle)
+        return {name: entry for name, entry, _ in shown if name not in pages.DOTS}
+
+    async def list(self, directory, *, whole=True):
+        return await self.read(await self.mount.opendir(directory, self.user), whole=whole)
+
+    async def walk(self, directory):
+        for _, entry in sorted((await self.list(directory)).items(), reverse=True):
+            if stat.S_ISDIR(entry.st_mode):
+                await self.walk(entry.st_ino)
+
+    async def remove(self, parent, name, directory):
+        """As rm does it."""
+        await self.list(directory, whole=False)
+        for inner, entry in (await self.list(directory)).items():
+            if stat.S_ISDIR(entry.st_mode):
+                await self.remove(directory, inner, entry.st_ino)
+            else:
+                await self.mount.unlink(directory, inner, self.user)
+        await self.mount.rmdir(parent, name, self.user)
+
+    async def listed_ahead(self):
+        """A directory whose names are at hand, with the file f0 in it."""
+        await self.tree(ROOT, b"t", 1, (2,))
+        inner = await self.list((await self.stat(ROOT, b"t")).st_ino)
+        await self.list(inner[b"d0"].st_ino)
+        return inner[b"d1"].st_ino
+
+
+@pytest.fixture
+async def site(tmp_path, monkeypatch, nursery):
+    monkeypatch.setattr(operations, "AttributeCache", partial(AttributeCache, now=trio.current_time))
+    monkeypatch.setattr(pyfuse3, "readdir_reply", lambda shown, *entry: shown.append(entry) or True)
+    monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
+    monkeypatch.setattr(purposes, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
+    store = ContentStore(tmp_path)
+    made = Site(store)
+    nursery.start_soon(made.mount.ahead.run)
+    yield made
+    store.close()
+
+
+async def top_of(site, files, widths=()):
+    await site.tree(ROOT, b"t", files, widths)
+    return (await site.stat(ROOT, b"t")).st_ino
+
+
+# ---- listing
+
+
+async def test_a_walk_waits_once_for_a_directory(site, autojump_clock):
+    top = await top_of(site, 2, (6, 3))
+    assert await site.waits(site.walk(top)) <= 25 + 3
+    assert site.asked()["dir.readdir"] == 25
+
+
+async def test_one_listing_fetches_nothing_ahead(site, autojump_clock):
+    top = await top_of(site, 2, (3,))
+    await site.list(top)
+    await trio.sleep(1)
+    assert site.asked()["dir.readdir"] == 1
+
+
+async def test_nearby_a_walk_asks_for_nothing_more(site, autojump_clock):
+    site.core.round_trip_s = NEAR_S
+    await site.waits(site.walk(await top_of(site, 2, (3,))))
+    assert (site.asked()["dir.readdir"], site.asked()["attr.getattr"]) == (4, 4 * 2 + 3)
+
+
+async def test_a_listing_shows_what_was_done_before_its_open(site, autojump_clock):
+    directory = await site.listed_ahead()
+    await site.file(directory, b"new")
+    assert set(await site.list(directory)) == {b"f0", b"new"}
+
+
+async def test_its_attributes_are_those_of_its_open(site, autojump_clock):
+    directory = await site.listed_ahead()
+    await site.other.setattr(OWNER, (await site.other.lookup(OWNER, directory, b"f0")).object, sattr3(mode=0o600))
+    site.core.calls.clear()
+    assert stat.S_IMODE((await site.list(directory))[b"f0"].st_mode) == 0o600
+    assert not site.asked()["dir.readdir"]
+
+
+@pytest.mark.parametrize("between", ["time", "a lock", "own change"])
+async def test_the_page_of_an_open_does_not_outlast(site, autojump_clock, between):
+    directory = await site.listed_ahead()
+    handle = await site.mount.opendir(directory, site.user)
+    if between == "own change":
+        await site.mount.unlink(directory, b"f0", site.user)
+    else:
+        await site.other.remove(OWNER, directory, b"f0")
+    if between == "time":
+        await trio.sleep(2 * AT_ONCE_S)
+    elif between == "a lock":
+        site.mount._cache.forget_fresh()
+    assert not await site.read(handle)
+
+
+async def test_a_removal_here_during_the_open_counts(site, autojump_clock):
+    directory = await site.listed_ahead()
+    async with trio.open_nursery() as nursery:
+        site.core.round_trip_s = 100 * FAR_S
+        nursery.start_soon(partial(_must_be_empty, site, directory))
+        await trio.sleep(FAR_S)
+        site.core.round_trip_s = FAR_S
+        await site.mount.unlink(directory, b"f0", site.user)
+
+
+async def _must_be_empty(site, directory):
+    assert not await site.list(directory)
+
+
+@pytest.mark.parametrize("whose", ["another user's", "from before a chmod"])
+async def test_names_at_hand_give_no_permission(site, autojump_clock, whose):
+    if whose == "another user's":
+        directory = (await site.other.mkdir(OWNER, ROOT, b"private", sattr3(mode=0o700))).obj
+        await site.list(directory, whole=False)
+        site.user = SimpleNamespace(uid=1001, gid=1001, pid=1 << 30)
+    else:
+        directory = await site.listed_ahead()
+        await site.other.setattr(OWNER, directory, sattr3(mode=0o300))
+    with pytest.raises(pyfuse3.FUSEError) as refused:
+        await site.list(directory)
+    assert refused.value.errno == errno.EACCES
+
+
+async def test_an_open_goes_by_the_present_name(site, autojump_clock):
+    directory = await site.listed_ahead()
+    top = (await site.other.lookup(OWNER, ROOT, b"t")).object
+    await site.other.rename(OWNER, top, b"d1", top, b"moved")
+    with pytest.raises(pyfuse3.FUSEError) as refused:
+        await site.list(directory)
+    assert refused.value.errno == errno.ESTALE
+    assert not site.mount._directories._open
+
+
+async def test_names_at_hand_are_bounded(site, autojump_clock, monkeypatch):
+    monkeypatch.setattr(ahead, "NAMES_MAX", 10)
+    inner = await site.list(await top_of(site, 2, (8,)))
+    await site.list(inner[b"d0"].st_ino)
+    held = [len(each.names.entries) for each in site.mount.ahead._directories.values()]
+    assert 0 < sum(held) == site.mount.ahead._names <= 10
+
+
+async def test_a_target_comes_with_the_listing_but_no_path_goes_by_it(site, autojump_clock):
+    link = (await site.other.symlink(OWNER, ROOT, b"link", sattr3(), b"there")).obj
+    await site.list(ROOT)
+    site.call = READLINK
+    assert await site.waits(site.mount.readlink(link, site.user)) == 0
+    assert await site.mount.readlink(link, site.user) == b"there"
+    await site.other.remove(OWNER, ROOT, b"link")
+    site.call = OPEN
+    with pytest.raises(pyfuse3.FUSEError):
+        await site.mount.readlink(link, site.user)
+
+
+async def test_that_there_are_no_extended_attributes_is_as_old_as_the_attributes(site, autojump_clock):
+    plain, marked, later = [await site.file(ROOT, name) for name in (b"plain", b"marked", b"later")]
+    await site.other.setxattr(OWNER, marked, b"user.a", b"")
+    await site.mount.listxattr(ROOT, site.user)
+    await site.list(ROOT)
+    assert await site.waits(site.mount.listxattr(plain, site.user)) == 0
+    assert await site.mount.listxattr(marked, site.user) == (b"user.a",)
+    await site.other.setxattr(OWNER, later, b"user.b", b"")
+    await trio.sleep(1)
+    await site.mount.getattr(later, site.user)
+    assert await site.mount.listxattr(later, site.user) == (b"user.b",)
+
+
+# ---- known names
+
+
+@pytest.mark.parametrize("round_trip_s", [FAR_S, NEAR_S])
+async def test_a_few_lookups_bring_the_whole_directory_and_so_do_expired_attributes(site, autojump_clock, round_trip_s):
+    site.core.round_trip_s = round_trip_s
+    top = await top_of(site, 40)
+    for _ in range(2):
+        assert await site.waits(site.stat_all(top, 40)) <= 6
+        await trio.sleep(2)
+
+
+async def test_further_directories_take_one_wait(site, autojump_clock):
+    top = await top_of(site, 8, (4, 2))
+    assert await site.waits(site.stat_all(top, 8, (4, 2))) <= 5 + 12 + 4
+
+
+async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
+    top = await top_of(site, 300)
+    await trio.sleep(1)
+    await site.waits(site.stat_all(top, 20))
+    assert (site.asked()["dir.readdir"], site.asked()["attr.getattr"]) == (1, 0)
+    assert await site.waits(site.stat_all(top, 300)) <= 20
+
+
+async def test_opens_fetch_nothing_ahead(site, autojump_clock):
+    top = await top_of(site, 10)
+    site.call = OPEN
+    await site.waits(site.stat_all(top, 10))
+    assert not site.asked()["dir.readdir"]
+
+
+async def test_a_name_that_is_missing_at_hand_is_looked_up(site, autojump_clock):
+    top = await top_of(site, 10)
+    await site.stat_all(top, 10)
+    made = await site.file(top, b"new")
+    assert (await site.stat(top, b"new")).st_ino == made
+
+
+async def test_old_names_are_not_believed_for_new_attributes(site, autojump_clock):
+    top = await top_of(site, 10)
+    await site.stat_all(top, 10)
+    await site.other.rename(OWNER, top, b"f9", top, b"moved")
+    await trio.sleep(2)
+    await site.stat_all(top, 9)
+    with pytest.raises(pyfuse3.FUSEError):
+        await site.stat(top, b"f9")
+
+
+# ---- removing
+
+
+@pytest.mark.parametrize("round_trip_s", [FAR_S, NEAR_S])
+async def test_a_removal_takes_one_round_trip(site, autojump_clock, round_trip_s):
+    site.core.round_trip_s = round_trip_s
+    top = await top_of(site, 20, (3,))
+    for_directory = 3 if round_trip_s == FAR_S else 6
+    assert await site.waits(site.remove(ROOT, b"t", top)) <= 84 + 4 * for_directory + 4
+    assert not await site.list(ROOT)
+
+
+async def test_one_removal_asks_for_no_other_entry(site, autojump_clock):
+    top = await top_of(site, 10)
+    await site.list(top)
+    await site.waits(site.mount.unlink(top, b"f0", site.user))
+    assert not site.asked()["attr.getattr"]
