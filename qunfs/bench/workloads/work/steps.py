@@ -107,9 +107,8 @@ class Job:
     ) -> None:
         self.source, self.measured, self.entries, self.seed = source, measured, entries, seed
         self.steps = steps_for(measured)
-        self.size = {"entries": entries, "seed": seed}
-        if "postmark" in measured:
-            self.size["files"], self.size["transactions"] = postmark
+        self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
+        """Its size, if it runs."""
         shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])
         try:
             self._make_input()

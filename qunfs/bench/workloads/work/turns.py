@@ -44,7 +44,7 @@ def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step
 
     def turn(place: Place, _round: int) -> list[Figures]:
         run = undisturbed(partial(_all_steps, job, place, tell), attempts, tell)
-        return [record(place.configuration | _WHAT, [run], **job.size)]
+        return [record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
