@@ -159,7 +159,7 @@ def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
         os.fchown(file.fileno(), 7, 8)
         os.fchmod(file.fileno(), 0o640)
         os.utime(file.fileno(), ns=(TIME_NS, TIME_NS))
-        assert default.unsent() == 3
+        assert default.unsent() == 2  # size, owner and mode are folded
         assert other.view(path).stat().st_size == 0
         end(file)
         seen = other.view(path).stat()

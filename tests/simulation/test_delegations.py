@@ -34,7 +34,14 @@ def _first_violation(name: str) -> tuple[str, str] | None:
 
 
 @pytest.mark.parametrize(
-    "name", ["recalls_not_waited_for", "copies_outlive_their_lease", "updates_not_journalled", "chains_replayed_as_new"]
+    "name",
+    [
+        "recalls_not_waited_for",
+        "copies_outlive_their_lease",
+        "updates_not_journalled",
+        "chains_replayed_as_new",
+        "sent_updates_folded",
+    ],
 )
 def test_the_oracles_notice(name: str) -> None:
     found = _in_child(_first_violation, (name,), 600, "the simulator")
