@@ -22,10 +22,10 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
 from qunfs.objects.ids import is_directory, type_of
 from qunfs.objects.locks import LOCK
-from qunfs.objects.permissions import SEARCH, allows
+from qunfs.objects.permissions import READ, SEARCH, allows
 from qunfs.objects.receipts import ONCE
 from qunfs.objects.revocations import GUARDED
-from qunfs.objects.state import ATTRIBUTES_ROW, entry_key, unpack_attributes
+from qunfs.objects.state import ATTRIBUTES_ROW, ROOT_ROW, entry_key, unpack_attributes
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.group import BYTES_MAX, as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
@@ -158,16 +158,27 @@ class Holder(Client):
     def lacks(self, directory: int, name: bytes, credentials: Credentials, now: float) -> bool:
         """Whether :meth:`answer_here` would give NOENT for the LOOKUP of a name that an entry could have."""
         copies = self.tenure.copies
-        if not copies.is_trusted(directory, now) or copies.row(directory, entry_key(name)) is not None:
+        if not copies.has(directory) or copies.row(directory, entry_key(name)) is not None:
             return False
-        if not self.tenure.is_valid(now, self.wall_ns) or self._is_busy(directory) or credentials not in self._admitted:
-            return False
-        row = copies.row(directory, ATTRIBUTES_ROW)
-        if row is None or not allows(unpack_attributes(row), credentials, SEARCH):
-            return False
+        return self._attributes_here(directory, credentials, SEARCH, now) is not None
+
+    def contents_here(self, obj: int, credentials: Credentials, now: float) -> tuple[bytes, bytes] | None:
+        """The attribute row and the root that :meth:`answer_here` would give to a reader; else None."""
+        row = self._attributes_here(obj, credentials, READ, now)
+        return None if row is None else (row, self.tenure.copies.row(obj, ROOT_ROW) or b"")
+
+    def _attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
+        """Of a copy that may answer a query which needs this permission."""
+        if not self.tenure.copies.is_trusted(obj, now) or not self.tenure.is_valid(now, self.wall_ns):
+            return None
+        if self._is_busy(obj) or credentials not in self._admitted:
+            return None
+        row = self.tenure.copies.row(obj, ATTRIBUTES_ROW)
+        if row is None or not allows(unpack_attributes(row), credentials, access):
+            return None
         self.counters["queries answered here"] += 1
         self.tenure.used = now
-        return True
+        return row
 
     def chain_due(self) -> float | None:
         """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""

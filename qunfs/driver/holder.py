@@ -10,6 +10,7 @@ import trio
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.driver.client import QuClient
+from qunfs.driver.observing import Observed, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials
 
@@ -71,6 +72,21 @@ class HoldingClient(QuClient):
         holder = self.holder
         holder.wall_ns = WALL.now()
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
+
+    def contents_here(self, obj: int, credentials: Credentials) -> tuple[bytes, bytes] | None:
+        """A file's attribute row and root, if they are known and may be read."""
+        holder = self.holder
+        holder.wall_ns = WALL.now()
+        return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
+
+    def gather_commit(self, call: Call, blocks: dict[bytes, bytes]) -> bytes | None:
+        """Its answer, unless it cannot be gathered.  It is not due before the caller has stored its blocks."""
+        holder, began = self.holder, time.monotonic()
+        holder.wall_ns = WALL.now()
+        answer = holder.gather_here(call, began, blocks)
+        if self.observers and answer is not None:
+            tell(self.observers, Observed("update", [call], answer, time.monotonic() - began, True))
+        return answer
 
     def hurry(self) -> None:
         """Begin to send what was gathered: an update is coming that will wait for it."""

@@ -14,6 +14,8 @@ import trio
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
 from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.calls import fattr3_of
+from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import is_file
@@ -98,6 +100,11 @@ class Gathering:
     def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
         """Whether a delegated directory has no such entry, and may be searched."""
         return self._client is not None and self._client.lacks(directory, name, who)
+
+    def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
+        """Of a delegated file that may be read: each open and unlink needs it, and a query would cost more."""
+        rows = None if self._client is None else self._client.contents_here(obj, who)
+        return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
 
     def is_unsent(self, obj: int) -> bool:
         """Whether an object has gathered updates."""

@@ -5,7 +5,6 @@ One that stays queued for long, or is found in a journal, has its blocks stored 
 
 import logging
 import math
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -59,9 +58,8 @@ class Outbox:
 
     def queue(self, commit: Call, blocks: dict[bytes, bytes]) -> bytes:
         """Its answer.  Raises NotQueued."""
-        self._holder.wall_ns = WALL.now()
         has_room = self.has_room(sum(map(len, blocks.values())))
-        answer = self._holder.gather_here(commit, time.monotonic(), blocks) if has_room else None
+        answer = self._client.gather_commit(commit, blocks) if has_room else None
         if answer is None:
             raise NotQueued
         self._has_work.set()

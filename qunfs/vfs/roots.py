@@ -111,7 +111,7 @@ class Roots:
 
     async def _ask(self, obj: int, who: Credentials) -> CONTENTSres:
         """In the owner's name if need be: a descriptor outlasts a chmod, and a writer needs the old blocks too."""
-        result = await self._service.contents(who, obj)
+        result = self._files.gathering.contents(obj, who) or await self._service.contents(who, obj)
         seen = result.obj_attributes
         if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
             with contextlib.suppress(OperationRefused):  # this client may not act for the owner

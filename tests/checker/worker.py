@@ -139,6 +139,8 @@ class Worker:
             os.truncate(log, 0)
         else:
             os.close(os.open(log, os.O_WRONLY | os.O_TRUNC))
+        if self._writes_back:
+            sync_names()
 
     def read(self, name):
         records, rest = parse(contents(name))

@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs import outbox
 from tests.contents.conftest import Blocks
-from tests.delegation.calls import DIR, FILE, NEW, USER, chmod, commit, create, link, lookup, rename, stat
+from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
 from tests.delegation.stage import Actor, Stage
 
 DAY_S = 86400
@@ -167,3 +167,18 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
     successor.flush()
     assert successor.do(stat(FILE)).ok
     assert successor.log
+
+
+def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None:
+    def here(who=USER):
+        found = holder.client.contents_here(FILE, who, holder.now())
+        return found and found[1]
+
+    gather(holder, FILE, b"one")
+    assert (here(), here(NEIGHBOUR)) == (root_of(b"one"), None)
+    holder.do(chmod(FILE, 0o200))
+    assert here() is None
+    holder.do(chmod(FILE, 0o600))
+    holder.is_stopped = True
+    assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok
+    assert here() is None

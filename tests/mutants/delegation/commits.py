@@ -1,0 +1,35 @@
+"""Broken rules of queued commits, by their numbers."""
+
+from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.holder import Holder
+from qunfs.vfs.outbox import Outbox
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns
+
+WHERE = "docs/internals/file-layer.md, queued commits"
+TESTS = "tests/delegation/test_commits.py"
+OLD = f"{TESTS}::test_blocks_are_stored_again_after_a_long_time"
+
+
+@mutant("3: no chain with old blocks", WHERE, OLD)
+def old_chains_are_tried() -> None:
+    """A mount that was cut off names collected blocks."""
+    replace(Holder._while_fresh, lambda _self, chain: chain)
+
+
+@mutant("3: old blocks are stored again", WHERE, OLD)
+def old_commits_stay() -> None:
+    """The queue never moves again."""
+    replace(Outbox._hold_stale, lambda _self, commits: [entry for entry in commits if entry.is_held])
+
+
+@mutant("4: a waiting rename fails", WHERE, f"{TESTS}::test_a_file_whose_blocks_are_refused_gets_no_name")
+def waiting_renames_go_on() -> None:
+    """An empty file takes the place of a good one."""
+    returns(Holder._names_a_loss, False)
+
+
+@mutant("4: the journal bars renames", WHERE, f"{TESTS}::test_a_kill_after_the_refusal_lets_no_rename_through")
+def barred_only_in_memory() -> None:
+    """The next mount sends the rename."""
+    returns(Backlog._record, True, inside=Backlog.bar)
