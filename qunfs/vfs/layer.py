@@ -94,7 +94,7 @@ class FileLayer:
             self._kernel.misplaced(file)
 
     async def _note_unstored(self, obj: int) -> None:
-        if (why := self._gathering.unstored.get(obj)) is not None:
+        if (why := self._gathering.unstored.get(obj)) is not None and self._files.losses.has(obj):
             await self._notes.leave(obj, *why)
             self._gathering.unstored.pop(obj, None)
 
