@@ -3,6 +3,7 @@
 import itertools
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from qunfs.locks.ranges import END, Kind, Lock
@@ -14,6 +15,8 @@ from tests.simulation.files import CRED, FilesWorld
 from tests.simulation.locks_clients import ALICE, BOB, Site
 from tests.simulation.locks_oracles import CELLS, LockOracles, LocksJournal
 from tests.simulation.locks_rogue import DEEDS, MALLORY, Intruder
+from tests.simulation.locks_writeback import QueueingSite, QueueJournal
+from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
 from tests.simulation.servers import READ_WRITE
 from tests.simulation.world import ROGUES
@@ -35,6 +38,11 @@ class LocksWorld(FilesWorld):
     oracles: LockOracles
     journal: LocksJournal
 
+    @property
+    def writes_back(self) -> bool:
+        """These runs take longer, for the queries of leases."""
+        return self.plan.seed % 7 in (3, 6)
+
     # ---- making it
 
     async def _make_tree(self, service: MetadataService) -> Tree:
@@ -44,11 +52,14 @@ class LocksWorld(FilesWorld):
 
         self.files = [await create(b"public", 0o664), await create(b"private", 0o660)]
         self.beside = {obj: await create(b"%x" % obj, 0o660) for obj in self.files}
+        self.diaries = [await create(b"diary %d" % number, 0o666) for number in range(3 * self.writes_back)]
+        for diary in self.diaries:
+            await service.setattr(ALICE, diary, sattr3(mtime=0))
         return Tree(ROOT, ROOT, ROOT)
 
     def _make_oracles(self) -> None:
         super()._make_oracles()
-        self.journal = LocksJournal(self)
+        self.journal = QueueJournal(self) if self.writes_back else LocksJournal(self)
         self.oracles.listener = self.journal.established
 
     def _make_weather(self) -> None:
@@ -75,12 +86,16 @@ class LocksWorld(FilesWorld):
         """In some runs two front ends are of one client, and so have one bell."""
         self._faults_on, self.rogues = True, []
         self._numbers = itertools.count(1)
-        self.sites = [self._site(index) for index in (1, 2, self.chance.choice((1, 3, 3)))]
+        self.sites = [self._site(slot, index) for slot, index in enumerate((1, 2, self.chance.choice((1, 3, 3))))]
         self._intruder = Intruder(self, ROGUES) if self.chance.random() < 0.5 else None
         self.clients = [*self.sites, *([self._intruder] if self._intruder else [])]
 
-    def _site(self, index: int, place: bytes = b"") -> Site:
-        return Site(self, index, next(self._numbers), place or self.chance.randbytes(8))
+    def _site(self, slot: int, index: int, last: Site | None = None) -> Site:
+        """``last``: the run before it at its place."""
+        number, place = next(self._numbers), last.place if last else self.chance.randbytes(8)
+        if not self.writes_back:
+            return Site(self, index, number, place)
+        return QueueingSite(self, index, number, place, self.diaries[slot], last.folder if last else MemoryJournal())
 
     # ---- what its parts ask
 
@@ -147,6 +162,10 @@ class LocksWorld(FilesWorld):
         """It strikes a holder, and others want its lock meanwhile."""
         chance, site, lock = self.chance, self.chance.choice(self.sites), self._lock()._replace(exclusive=True)
         seconds = chance.choice((3.0, 14.0, 21.0, LONG_S, LONG_S, LONG_S))
+        if self.writes_back:
+            lock = lock._replace(uid=ALICE.uid)
+            site.begin(site.warm_up)
+            self._until(site.has_diary, 3.0)
         site.run(lock, "wait", chance.choice((0.2, 10.0, 16.0, seconds + 1)))
         self._await_grant(lock)
         self._pass(chance.choice((0.0, 0.002, 0.5)))
@@ -155,7 +174,11 @@ class LocksWorld(FilesWorld):
             chance.choice(others).run(self._lock(lock), "wait", 0.01)
             self._pass(chance.choice((0.01, 0.5, 5.5)))
         self.trace(f"trouble of {site.address} for {seconds} s: {trouble}")
+        for attempt in self.journal.held() if self.writes_back else ():
+            attempt.site.begin(partial(attempt.site.jot, attempt))
         site = self._strike(site, trouble, seconds)
+        if self.writes_back and trouble == "restart":  # its journal comes late
+            self._strike(site, "cut", seconds)
         for _ in range(chance.choice((1, 2)) - is_early):
             chance.choice(others).run(self._lock(lock), chance.choice(HOWS[:5]), chance.choice((0.01, 0.01, 8.0)))
         self._pass(seconds - 0.5)
@@ -192,7 +215,7 @@ class LocksWorld(FilesWorld):
         for attempt in self.journal.operations:
             if attempt.site is site and attempt.ended is None and attempt not in heritage:
                 self.journal.end(attempt)
-        successor = self._site(site.address.index, b"" if trouble == "kill" else site.place)
+        successor = self._site(self.sites.index(site), site.address.index, None if trouble == "kill" else site)
         self.sites[self.sites.index(site)] = self.clients[self.clients.index(site)] = successor
         successor.start()
         if trouble == "grace":

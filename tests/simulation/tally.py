@@ -60,6 +60,7 @@ _OF_LOCKS: Final = (
     "writes landed",
     "writes dropped",
     "commits fenced",
+    "queued updates fenced",
     "silent claims revoked",
     "claims of earlier runs revoked",
     "answers lost",

@@ -15,9 +15,12 @@ def _plan(seed: int, b: int = 1) -> Plan:
     return Plan(seed, b, mode=("safety", "liveness")[seed % 2], workload="locks")
 
 
-@pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (5, 2), (1, 3)])
+@pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (3, 1), (5, 2), (1, 3)])
 def test_a_few_seeds(seed: int, b: int) -> None:
-    """In 0 a holder's disk is full, in 32 it is suspended, and in 39 cut off while it writes to another file."""
+    """In 0 a holder's disk is full, in 32 it is suspended, and in 39 cut off while it writes to another file.
+
+    In 3 it is killed with updates in its journal.
+    """
     outcome = run(_plan(seed, b))
     assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
 
@@ -51,6 +54,7 @@ def _violation(name: str, likely: int, oracle: str) -> tuple[str, str] | None:
         ("suspends_do_not_count", 32, "exclusion:"),
         ("commits_name_no_claim", 9, "fencing:"),
         ("changes_under_way_are_tried_again", 39, "fencing:"),
+        ("queued_updates_have_no_guard", 3, "fencing:"),
         ("claims_shrink_before_the_commit", 30, "stale:"),
         ("failed_commits_cost_the_lock", 0, "loss:"),
         ("outages_count_as_silence", 18, "loss:"),
