@@ -176,6 +176,16 @@ class Files:
         if self._names is not None:
             self._names.drop(obj)
 
+    def drop_writes(self, file: OpenFile, why: str) -> None:
+        """Give up the uncommitted writes to a replicated file; its writers get EIO."""
+        if (state := file.replicated) is not None:
+            log.error("object %x: %s", file.object, why)
+            state.draft.begin_at(state.draft.base)
+            file.lose_writes(nfsstat3.NFS3ERR_IO)
+            self.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_IO))
+            self.cache.forget(file.object)
+            self.kernel.misplaced(file)
+
     def check(self, status: nfsstat3, obj: int) -> None:
         """Raise StatusError unless a procedure on an object succeeded; nothing is kept of one that is no more."""
         if status is nfsstat3.NFS3_OK:

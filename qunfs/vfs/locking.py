@@ -17,7 +17,6 @@ from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
@@ -157,17 +156,9 @@ class FileLocks:
                 with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
                     await self._pages.write_back(file)  # which fails, and so ends them
                     async with file.lock:
-                        self._drop_writes(file)
+                        if file.dirty and not file.removed:
+                            self._files.drop_writes(file, "what was written to it under a lost lock is dropped")
                     await self._pages.refresh(file)
-
-    def _drop_writes(self, file: OpenFile) -> None:
-        state = file.replicated
-        if state is not None and file.dirty and not file.removed:
-            log.error("object %x: what was written to it under a lost lock is dropped", file.object)
-            state.draft.begin_at(state.draft.base)
-            self._files.kernel.misplaced(file)
-            self._files.losses.note(file.object, LockLost())
-            file.lose_writes(nfsstat3.NFS3ERR_IO)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
         """The locked file, last, and those that its users have written or may have mapped."""

@@ -2,7 +2,6 @@
 
 import contextlib
 import errno
-import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -25,8 +24,6 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import OpenFile, ReplicatedState
 from qunfs.vfs.outbox import NotQueued, Queuing
-
-log = logging.getLogger(__name__)
 
 ATTEMPTS: Final = 1024
 """Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
@@ -230,7 +227,7 @@ class Roots:
             except Exception as error:
                 outcome.append(error)
                 if isinstance(error, OperationGivenUp):
-                    self._drop_writes(file)
+                    self._files.drop_writes(file, "its last appends may or may not have arrived, and are not repeated")
             finally:
                 state.sending = None
                 answered.set()
@@ -248,15 +245,6 @@ class Roots:
         if isinstance(result, Exception):
             raise result
         return result
-
-    def _drop_writes(self, file: OpenFile) -> None:
-        log.error("object %x: its last appends may or may not have arrived, and are not repeated", file.object)
-        state = self.state_of(file)
-        state.draft.begin_at(state.draft.base)
-        file.lose_writes(nfsstat3.NFS3ERR_IO)
-        self._files.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_IO))
-        self._files.cache.forget(file.object)
-        self._kernel.misplaced(file)
 
     def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
         was_local = file.replicated is None

@@ -14,7 +14,7 @@ from qunfs.locks.surroundings import Moment
 from qunfs.objects import locks, revocations
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import Context
-from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.files import Files
 from tests.mutants.locks.claims import HARD, RULES
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -140,7 +140,7 @@ def losers_go_on() -> None:
 @mutant("4: writes are dropped", WHERE, LOSER)
 def writes_under_a_lost_lock_stay() -> None:
     """They are committed later, over the next holder's."""
-    returns(FileLocks._drop_writes, None)
+    returns(Files.drop_writes, None)
 
 
 @mutant(
