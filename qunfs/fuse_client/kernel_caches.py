@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from qunfs.base.recent import remember
 from qunfs.blocks.draft import Version
+from qunfs.fuse_client.append_calls import Part
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
@@ -28,8 +29,10 @@ class Size:
     """Counts what it hears."""
     is_read: bool = False
     """Whether it has read pages since an append last had them dropped."""
-    appender: tuple[int, bytes] = (0, b"")
-    """The thread of the last append that it may have cut, and which of its calls that was."""
+    followers: int = 0
+    """Reads that wait for appends to be committed.  They keep the last page locked, so it has no zeros to drop."""
+    part: Part | None = None
+    """The last append, if it may have cut the call behind that."""
 
     def lower(self, size: int) -> None:
         """It may take this size."""
@@ -49,6 +52,8 @@ class KernelCaches(Kernel):
         self._sizes: OrderedDict[int, Size] = OrderedDict()
         self._longer: set[int] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
+        self._emptied: set[int] = set()
+        """Files that it takes for empty, while it is not known whether they are going to be."""
         self._paged: OrderedDict[int, Version] = OrderedDict()
         """The version of which the kernel has pages, where it is certain that it has no others."""
 
@@ -92,6 +97,19 @@ class KernelCaches(Kernel):
     def grew(self, obj: int, /) -> None:
         self._longer.add(obj)
 
+    def takes_for_empty(self, obj: int) -> None:
+        """At an open with O_TRUNC, even if it refuses that next."""
+        self._emptied.add(obj)
+        if had := self._sizes.get(obj):
+            had.lower(0)
+
+    def decided(self, obj: int, *, is_emptied: bool) -> None:
+        """What has become of that.  Answers that are under way may show the size from before."""
+        self._emptied.discard(obj)
+        if not is_emptied:
+            self.grew(obj)
+        self.invalidate(obj)
+
     def truncated(self, obj: int, size: int, /) -> None:
         had = self.size_of(obj)
         had.least = had.most = had.own = size
@@ -109,7 +127,7 @@ class KernelCaches(Kernel):
             return False
         if file.replicated is not None:
             return offset >= self.size_of(file.object).own
-        may_lag = file.local.mended_from is not None or file.object in self._longer
+        may_lag = file.local.mended_from is not None or file.object in self._longer or file.object in self._emptied
         return may_lag or offset >= file.size or not self.files.is_here(file.known)
 
     def written(self, obj: int, end: int, /) -> None:

@@ -9,13 +9,14 @@ Dropping pages waits for reads under way and writes dirty ones.  So no file's lo
 """
 
 import errno
-import mmap
+import os
+from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
-from typing import Final
 
 import pyfuse3
+import trio
 
+from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs.appending import note_append
@@ -24,9 +25,6 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 
-_FULL_BYTES: Final = 128 * mmap.PAGESIZE
-"""A request has at most 256 pages.  The first and last of each buffer may be nearly empty, so this allows for 64."""
-
 
 def is_direct(handle: Handle) -> bool:
     """Whether a handle's writes bypass the pages, in which an append would lie where it may not stay.
@@ -34,11 +32,6 @@ def is_direct(handle: Handle) -> bool:
     One that also reads cannot: the kernel would refuse to map it.
     """
     return handle.appends and handle.writes and not handle.can_map and handle.file.replicated is not None
-
-
-def may_be_halved(offset: int, size: int, *, direct: bool) -> bool:
-    """Whether the kernel may have cut a write behind this request: it is full, or ends with a partial first page."""
-    return size >= _FULL_BYTES or (not direct and size < mmap.PAGESIZE and (offset + size) % mmap.PAGESIZE == 0)
 
 
 class KernelPages:
@@ -98,7 +91,13 @@ class KernelPages:
         """
         had = self._kernel.size_of(handle.file.object)
         news, had.is_read = had.news, True
-        data = await self._layer.read(handle, offset, size)
+        appended = None if handle.file.draft is None else handle.file.draft.appended_from
+        follows = appended is not None and offset <= appended < offset + size
+        had.followers += follows
+        try:
+            data = await self._layer.read(handle, offset, size)
+        finally:
+            had.followers -= follows
         end = offset + len(data)
         if len(data) < size and end < had.most:
             had.lower(end)
@@ -112,39 +111,47 @@ class KernelPages:
         """Of replicated contents.  ``flags`` are those that the descriptor has now."""
         file, direct = handle.file, handle.is_direct
         appends = self._kernel.is_append(file, offset, flags)
-        halved = appends and may_be_halved(offset, len(data), direct=direct)
-        if halved:
-            await self._before_part(handle, thread)
-        written = await self._layer.write(handle, offset, data, appends=appends, halved=halved, mapped=mapped)
-        if direct and file.handles > 1 and (had := self._kernel.size_of(file.object)).is_read:
+        halved = appends and may_be_halved(offset, len(data), direct=direct or bool(flags & os.O_DIRECT))
+        had, part, before = self._kernel.size_of(file.object), None, None
+        if halved or (appends and had.part is not None):
+            part = Part.of(thread, len(data))
+            before = await self._before_part(handle, part)
+        written = await self._layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
+        if halved and part is not None:
+            had.part, part.answered = part, trio.current_time()
+        if direct and file.handles > 1 and had.is_read and not (len(data) >= FULL_BYTES and had.followers):
             had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
             with self._kernel.waiting(handle):
-                if not halved:  # or the next read would commit, with its page locked
+                if len(data) < FULL_BYTES:  # or the next read would commit, with its page locked
+                    note_append(file, False)
                     await self._layer.catch_up(file)
                 await self._drop(file)
         return written
 
-    async def _before_part(self, handle: Handle, thread: int) -> None:
-        """No length shows an end in a stream of large appends.  But that a request belongs to another call does."""
-        file, had = handle.file, self._kernel.size_of(handle.file.object)
-        before, had.appender = had.appender, (thread, _writes_of(thread))
-        if before != had.appender and file.replicated is not None and (part := file.replicated.halved) is not None:
-            is_awaited = part.statistics().tasks_waiting
+    async def _before_part(self, handle: Handle, part: Part) -> Callable[[], None] | None:
+        """A request of another call shows that the last has ended.  For one of the same call, what must hold."""
+        file, had, arrived = handle.file, self._kernel.size_of(handle.file.object), trio.current_time()
+        state, last, had.part = file.replicated, had.part, None
+        assert state is not None
+        state.has_returned = part.has_returned
+        if last is None or not part.may_continue(last):
+            is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
             note_append(file, False)
             if is_awaited:
                 with self._kernel.waiting(handle):
                     await self._layer.catch_up(file)
+            return None
+
+        def require_uncut() -> None:
+            """Memory or space may force a commit behind a part.  The kernel makes a short count of this error."""
+            if not state.draft.has_appends and part.continues(last, arrived):
+                raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
+
+        return require_uncut
 
     def returned(self, file: OpenFile, thread: int) -> None:
         """A thread closes or locks a file, so no more is going to come of its last write."""
-        is_halved = file.replicated is not None and file.replicated.halved is not None
-        if is_halved and thread and self._kernel.size_of(file.object).appender[0] == thread:
-            note_append(file, False)
-
-
-def _writes_of(thread: int) -> bytes:
-    """Changes whenever a write(2) of a thread returns, if this process may see that."""
-    try:
-        return Path(f"/proc/{thread}/task/{thread}/io").read_bytes().partition(b"syscw")[2].partition(b"\n")[0]
-    except OSError:
-        return b""
+        if thread and file.replicated is not None and file.replicated.halved is not None:
+            part = self._kernel.size_of(file.object).part
+            if part is not None and part.thread == thread:
+                note_append(file, False)

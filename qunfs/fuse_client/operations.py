@@ -51,7 +51,7 @@ from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.vfs.appending import note_append
@@ -103,7 +103,6 @@ class QunfsOperations(pyfuse3.Operations):
         """The numbers of the handles for writing of which no descriptor has been closed yet."""
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
-        self._truncations = LateTruncations(self._handles)
         self.started: Final = trio.Event()
         """Set when the kernel has begun to talk to the file system."""
         self.locks: MountLocks | None = None
@@ -123,6 +122,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
         self._direct_writes, self._has_only_local_contents = DirectWrites(self._pages.drop_for), replication is None
+        self._truncations = LateTruncations(self._handles, self._layer, kernel, self._pages)
         self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
@@ -324,7 +324,6 @@ class QunfsOperations(pyfuse3.Operations):
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
-        self._truncations.opened(handle, flags)
         handle.is_direct = is_direct(handle)
         handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
@@ -358,7 +357,7 @@ class QunfsOperations(pyfuse3.Operations):
         flags = self._truncations.flags_for(inode, flags)
         handle = await self._opener.open(inode, flags, credentials, ctx.pid)
         try:
-            await self._pages.raise_size(handle.file)
+            await (self._truncations.opened(handle) if flags & os.O_TRUNC else self._pages.raise_size(handle.file))
         except BaseException:
             self._layer.abandon(handle)
             raise
@@ -396,6 +395,7 @@ class QunfsOperations(pyfuse3.Operations):
         handle.caller = current.thread
         self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
         self._pages.returned(handle.file, current.thread)
+        self._truncations.require_done(handle)
         if self.locks is not None and handle.file.object in self.locks.owners:
             return self.locks.flush(handle.file.object, current.owner, self._layer.flush(handle))
         return self._layer.flush(handle)
@@ -469,11 +469,11 @@ class QunfsOperations(pyfuse3.Operations):
             return ()
         return await self._xattrs.listxattr(inode, ctx)
 
+    @retried(opens=True)
     @handler
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         if name == CAPABILITIES and (handle := self._truncations.due(inode, ctx.pid)):
-            await self._layer.truncate(handle.file, sattr3(size=0), self._credentials.of(ctx))
-            self._truncations.end(handle)
+            await self._truncations.truncate(handle, self._credentials.of(ctx))
         else:
             await self._xattrs.removexattr(inode, name, ctx)
 

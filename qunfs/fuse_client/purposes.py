@@ -47,7 +47,7 @@ _BYTES: Final = 4096
 
 def call_of(thread: int, proc: str = "/proc") -> bytes:
     """The system call in which a thread waits, with its arguments; empty if that cannot be seen."""
-    call = _read(f"{proc}/{thread}/syscall")
+    call = read_proc(f"{proc}/{thread}/syscall")
     return call if call[:1].isdigit() else b""
 
 
@@ -73,13 +73,14 @@ def is_of_new_name(thread: int) -> bool | None:
 
     It is the only one after whose ESTALE the kernel does not start over.  Only the superuser sees kernel stacks.
     """
-    stack = _read(f"/proc/{thread}/stack")
+    stack = read_proc(f"/proc/{thread}/stack")
     if b" fuse_" in stack:
         return b" filename_create" in stack and b" link_path_walk" not in stack
     return None if purpose_of(thread) in (Purpose.CLAIMS, Purpose.UNKNOWN) else False
 
 
-def _read(path: str) -> bytes:
+def read_proc(path: str) -> bytes:
+    """Empty if it cannot be read."""
     try:
         fd = os.open(path, os.O_RDONLY)
         try:

@@ -1,6 +1,7 @@
 """Keeping commits from falling between the parts into which a kernel cuts one append.
 
-Nothing tells whether a part is the last, but its length can show that it is.  After any other, commits wait a moment.
+Nothing tells whether a part is the last, but its length can show that it is.  After any other, commits wait until
+the program's call has returned, for a moment at most.
 """
 
 from typing import Final
@@ -13,6 +14,7 @@ from qunfs.vfs.reports import Reports
 
 NEXT_PART_S: Final = 0.5
 """How long a kernel may take to send it."""
+_LOOK_S: Final = 0.002
 _PARTS_MAX: Final = 64
 """That a commit waits for: a stream of appends may never show an end."""
 
@@ -29,11 +31,13 @@ async def report_whole(file: OpenFile, reports: Reports) -> None:
     """Take the lock when no append is half there, and tell what changed."""
     for waits_left in reversed(range(_PARTS_MAX)):
         async with file.lock:
-            part = None if file.replicated is None else file.replicated.halved
-            if part is None or not waits_left:
+            state = file.replicated
+            if state is None or (part := state.halved) is None or not waits_left or state.has_returned():
                 await reports.report(file)
                 return
         with may_give_up(), trio.move_on_after(NEXT_PART_S):
-            await part.wait()
+            while not (part.is_set() or state.has_returned()):
+                with trio.move_on_after(_LOOK_S):
+                    await part.wait()
         if not part.is_set():
             note_append(file, False)

@@ -148,7 +148,8 @@ class FileLayer:
             handle = _handle(file, credentials, flags, self._gathering.refused)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
-            self._contents.opened(file)
+            if not flags & os.O_PATH:
+                self._contents.opened(file)
         except BaseException:
             self._files.unpin(file)
             raise

@@ -5,6 +5,7 @@ A file that is removed while open lives on in its OpenFile, without an object.
 """
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
@@ -80,6 +81,8 @@ class ReplicatedState:
     """While a commit with appends is under way: until it is known whether the replicas have them."""
     halved: trio.Event | None = None
     """While the last append may be only a part of what a program has written at once."""
+    has_returned: Callable[[], bool] = bool
+    """Whether that write is known to be over."""
 
 
 @dataclass(eq=False, slots=True)

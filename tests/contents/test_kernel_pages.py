@@ -3,12 +3,14 @@
 import errno
 import os
 import threading
+from types import SimpleNamespace
 
 import pyfuse3
 import pytest
 import trio.testing
 
-from qunfs.fuse_client import kernel_pages
+from qunfs.fuse_client import append_calls
+from qunfs.fuse_client.append_calls import FULL_BYTES
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
@@ -78,7 +80,7 @@ async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mou
 
 @pytest.mark.parametrize("cause", ["memory", "reader"])
 async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
-    one, part, sizes = mount(), bytes(kernel_pages._FULL_BYTES), set()
+    one, part, sizes = mount(), bytes(FULL_BYTES), set()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
     monkeypatch.setattr(appending, "NEXT_PART_S", 1000)
@@ -95,3 +97,76 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
         await trio.testing.wait_all_tasks_blocked()
         sizes.add((log.file.known.size - len(b"old")) / len(part))
     assert {0, 3} <= sizes <= {0, 3, 6}
+
+
+@pytest.fixture
+def thread(monkeypatch):
+    """Of a program that waits in writev(2)."""
+    seen = SimpleNamespace(count=b"1", call=append_calls._WRITES[2] + b" 0x3")
+    monkeypatch.setattr(append_calls, "_writes_of", lambda _: seen.count)
+    monkeypatch.setattr(append_calls, "call_of", lambda _: seen.call)
+    return seen
+
+
+async def appender_of(one):
+    obj, _, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    log.is_direct = True
+    return log, lambda data: pages.write(log, log.file.size, data, APPEND, 1, mapped=False)
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+async def test_a_commit_waits_for_the_rest_of_many_short_buffers(autojump_clock, mount, nursery, thread, is_seen):
+    one, thread.count = mount(), b"1" * is_seen
+    log, append = await appender_of(one)
+    await append(b"a" * 256)
+    nursery.start_soon(one.io.report, log.file)
+    await trio.sleep(0.2 if is_seen else 0.01)
+    await append(b"b" * 256)
+    assert log.file.known.size == len(b"old")
+    thread.count = b"2" * is_seen
+    await trio.sleep(0.01 if is_seen else 0.03)
+    assert await mount().get(log.file.object) == b"old" + b"a" * 256 + b"b" * 256
+
+
+@pytest.mark.parametrize("cause", ["memory", "all memory", "space", "time"])
+async def test_the_rest_of_an_append_that_had_to_be_cut_is_refused(
+    autojump_clock, mount, blocks, monkeypatch, thread, cause
+):
+    one = mount()
+    log, append = await appender_of(one)
+    await append(first := os.urandom(300_000))
+    if cause == "time":
+        await one.io.report(log.file)
+    elif cause == "space":
+        blocks.capacity = 500_000
+    else:
+        monkeypatch.setattr(replicated, "FILE_HELD_MAX" if cause == "memory" else "HELD_MAX", 1000)
+    with pytest.raises(BlockingIOError):
+        await append(b"rest")
+    await mount().put(log.file.object, b"other", flags=APPEND)
+    thread.count = b"2"
+    await append(b"rest")
+    await one.io.flush(log)
+    assert await one.get(log.file.object) == b"old" + first + b"otherrest"
+
+
+@pytest.mark.parametrize("call", [b"209 0x1", b""], ids=["io_submit", "hidden"])
+async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(autojump_clock, mount, thread, call):
+    one, thread.call = mount(), call
+    log, append = await appender_of(one)
+    for _ in range(2):
+        assert await append(bytes(300)) == 300
+        await one.io.report(log.file)
+
+
+async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mount, nursery, told, thread):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    log.is_direct = True
+    await pages.write(log, 3, bytes(FULL_BYTES), APPEND, 1, mapped=False)
+    nursery.start_soon(pages.read, reader, 0, 4096)
+    await trio.testing.wait_all_tasks_blocked()
+    await pages.write(log, log.file.size, bytes(FULL_BYTES), APPEND, 1, mapped=False)
+    assert (told, log.file.known.size) == ([], 3)

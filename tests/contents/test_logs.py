@@ -70,6 +70,30 @@ def test_followers_read_what_the_log_has_in_the_end(paths, writers):
         assert [seen == paths[0].read_bytes() for seen in followers] == [True] * 4
 
 
+def test_a_writev_of_many_buffers_stays_whole_beside_readers_and_another_mount(paths):
+    lines = [bytes([letter]) * 1023 + b"\n" for letter in b"ab"]
+
+    def write(path, line):
+        with opened(path, APPEND) as fd:
+            for _ in range(10):
+                assert os.writev(fd, [line[at : at + 1] for at in range(1024)]) == 1024
+
+    with ThreadPoolExecutor(2) as pool:
+        writers = [pool.submit(write, *each) for each in zip(paths, lines, strict=True)]
+        while not all(writer.done() for writer in writers):
+            for path in paths:
+                with opened(path, APPEND):  # its close commits
+                    pass
+        assert [writer.result() for writer in writers] == [None, None]
+    assert sorted(paths[0].read_bytes().splitlines(True)) == sorted(lines * 10)
+
+
+def test_an_append_that_memory_cannot_hold_gives_a_short_count(paths):
+    with opened(paths[0], APPEND) as fd:
+        count = os.write(fd, bytes(40 << 20))
+    assert 16 << 20 <= count == paths[0].stat().st_size < 40 << 20
+
+
 def test_appending_can_begin_by_fcntl(paths):
     here, there = paths
     with opened(here, os.O_WRONLY) as fd:

@@ -1,7 +1,8 @@
-"""An open with O_RDONLY and O_TRUNC empties a file only if it succeeds."""
+"""An open with O_TRUNC empties a file only if it succeeds."""
 
 import ctypes
 import errno
+import mmap
 import os
 import struct
 
@@ -14,21 +15,62 @@ CREATE_RULESET, RESTRICT_SELF, NO_NEW_PRIVS = 444, 446, 38
 WRITE_FILE, TRUNCATE = 1 << 1, 1 << 14
 
 
-def truncate(path):
-    os.close(os.open(path, os.O_RDONLY | os.O_TRUNC))
+needs_landlock = pytest.mark.skipif(
+    LIBC.syscall(CREATE_RULESET, None, 0, 1) < 3, reason="needs Landlock with its rule for truncations"
+)
 
 
-@pytest.mark.skipif(LIBC.syscall(CREATE_RULESET, None, 0, 1) < 3, reason="needs Landlock with its rule for truncations")
-def test_a_program_that_may_only_read_empties_nothing(m):
+def truncate(path, access=os.O_RDONLY):
+    os.close(os.open(path, access | os.O_TRUNC))
+
+
+def truncate_in_sandbox(path, access):
     def sandboxed():
-        rules = LIBC.syscall(CREATE_RULESET, struct.pack("Q", WRITE_FILE | TRUNCATE), 8, 0)
+        forbidden = TRUNCATE | (0 if access else WRITE_FILE)
+        rules = LIBC.syscall(CREATE_RULESET, struct.pack("Q", forbidden), 8, 0)
         assert LIBC.prctl(NO_NEW_PRIVS, 1, 0, 0, 0) == LIBC.syscall(RESTRICT_SELF, rules, 0) == 0
         with refused(errno.EACCES):
-            truncate(m / "f")
+            truncate(path, access)
 
-    (m / "f").write_bytes(b"precious")
     in_child(sandboxed)
+
+
+@needs_landlock
+@pytest.mark.parametrize("access", [os.O_RDONLY, os.O_WRONLY, os.O_RDWR])
+def test_a_program_that_may_not_truncate_empties_nothing(m, access):
+    (m / "f").write_bytes(b"precious")
+    truncate_in_sandbox(m / "f", access)
     assert (m / "f").read_bytes() == b"precious"
+
+
+@needs_landlock
+@pytest.mark.parametrize("opens_first", [False, True])
+def test_nor_does_an_append_go_to_the_beginning_then(m, opens_first):
+    (m / "f").write_bytes(b"precious")
+    log = os.open(m / "f", os.O_WRONLY | os.O_APPEND) if opens_first else None
+    truncate_in_sandbox(m / "f", os.O_WRONLY)
+    with open(log or os.open(m / "f", os.O_WRONLY | os.O_APPEND), "wb", 0) as file:
+        file.write(b" stone")
+    assert (m / "f").read_bytes() == b"precious stone"
+
+
+@needs_landlock
+def test_nor_are_the_pages_of_a_mapping_lost(m):
+    (m / "f").write_bytes(b"precious")
+    with open(m / "f", "r+b", 0) as file, mmap.mmap(file.fileno(), 0) as pages:
+        pages[:3] = b"gra"
+        truncate_in_sandbox(m / "f", os.O_WRONLY)
+    assert (m / "f").read_bytes() == b"gracious"
+
+
+def test_a_file_that_was_replaced_elsewhere_is_not_emptied_in_its_place(mounter, namespace):
+    one, late = mounter(namespace, "one"), mounter(namespace, "late", "nocto", "attr_timeout=60", "entry_timeout=60")
+    (late.path / "f").write_bytes(b"old")
+    (one.path / "tmp").write_bytes(b"theirs")
+    (one.path / "tmp").rename(one.path / "f")
+    (late.path / "f").write_bytes(b"new")
+    assert (late.path / "f").read_bytes() == b"new"
+    assert (late.path / "f").stat().st_ino == (one.path / "f").stat().st_ino
 
 
 def test_it_takes_a_file_over_before_the_open_returns(mounter, namespace):
