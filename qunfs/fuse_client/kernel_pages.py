@@ -92,7 +92,10 @@ class KernelPages:
         had = self._kernel.size_of(handle.file.object)
         news, had.is_read = had.news, True
         appended = None if handle.file.draft is None else handle.file.draft.appended_from
-        follows = appended is not None and offset <= appended < offset + size
+        waits = appended is not None and appended < offset + size
+        follows = waits and offset <= (appended or 0)
+        if waits and had.part is not None and had.part.size < FULL_BYTES:
+            note_append(handle.file, False)  # nearly always its call is whole, and may need this page to return
         had.followers += follows
         try:
             data = await self._layer.read(handle, offset, size)

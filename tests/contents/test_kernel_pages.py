@@ -170,3 +170,12 @@ async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mou
     await trio.testing.wait_all_tasks_blocked()
     await pages.write(log, log.file.size, bytes(FULL_BYTES), APPEND, 1, mapped=False)
     assert (told, log.file.known.size) == ([], 3)
+
+
+async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount, told, thread):
+    one, began = mount(), trio.current_time()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    log.is_direct = True
+    await pages.write(log, 3, b"x" * 300, APPEND, 1, mapped=False)
+    assert (await pages.read(reader, 0, 303), trio.current_time()) == (b"old" + b"x" * 300, began)

@@ -70,7 +70,7 @@ def test_followers_read_what_the_log_has_in_the_end(paths, writers):
         assert [seen == paths[0].read_bytes() for seen in followers] == [True] * 4
 
 
-def test_a_writev_of_many_buffers_stays_whole_beside_readers_and_another_mount(paths):
+def test_a_writev_of_many_buffers_stays_whole_beside_closes_and_another_mount(paths):
     lines = [bytes([letter]) * 1023 + b"\n" for letter in b"ab"]
 
     def write(path, line):
