@@ -87,6 +87,7 @@ class ContentStore:
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
             self._aside: dict[int, str] = {}
+            self._was_read_only = False
             self.cuts: Final = PowerCuts(folder)
             self.syncing: Final = Syncing(folder, self._path, self.cuts)
         except BaseException:
@@ -131,7 +132,12 @@ class ContentStore:
         except OSError as error:
             if error.errno != errno.EROFS:
                 raise
+            self._was_read_only = True
             return os.open(path, _READ_FLAGS)
+
+    def reads_only(self, fd: int) -> bool:
+        """Whether :meth:`open` has given such a descriptor."""
+        return self._was_read_only and not is_writable(fd)
 
     def has(self, obj: int) -> bool:
         """Whether there are contents of an object here."""
@@ -144,29 +150,29 @@ class ContentStore:
         except OSError:
             return None
 
-    def create(self, obj: int) -> int:
-        """A descriptor of an object's contents, made empty when there are none yet."""
+    def create(self, obj: int, *, is_new: bool = False) -> int:
+        """A descriptor of an object's contents, made empty when there are none yet, as is sure if it ``is_new``."""
         path = self._path(obj)
         self.syncing.changed(path.rpartition("/")[0])
         try:
-            return self._create(path)
+            return self._create(path, is_new)
         except OSError as error:
             if error.errno not in _NO_ROOM or not self._spares:
                 raise
             self._drop_spares()  # the disk may be out of inodes, and these have one each
-            return self._create(path)
+            return self._create(path, is_new)
 
-    def _create(self, path: str) -> int:
+    def _create(self, path: str, is_new: bool) -> int:
         try:
-            return self._create_in_folder(path)
+            return self._create_in_folder(path, is_new)
         except FileNotFoundError:
             with contextlib.suppress(FileExistsError):
                 os.mkdir(os.path.dirname(path), mode=0o700)
             self.syncing.changed(self._data)
-            return self._create_in_folder(path)
+            return self._create_in_folder(path, is_new)
 
-    def _create_in_folder(self, path: str) -> int:
-        fd = self._reuse(path) if self._spares and not os.access(path, os.F_OK) else None
+    def _create_in_folder(self, path: str, is_new: bool) -> int:
+        fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
 
     async def sync(self, obj: int) -> None:
@@ -359,13 +365,18 @@ def is_writable(fd: int) -> bool:
     return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
 
 
-def read_all(fd: int, size: int, offset: int) -> bytes:
-    """Contents from an offset; less only where they end.
+def end_of(fd: int) -> int:
+    """The size of contents, at a third of the cost of fstat.  Nothing goes by their descriptor's position."""
+    return os.lseek(fd, 0, os.SEEK_END)
+
+
+def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
+    """Contents from an offset; less only where they end, which may be known.
 
     What a disk cannot read may come out as a short read, and the error only with the next one.
     """
     data = os.pread(fd, size, offset)
-    while 0 < len(data) < size:
+    while 0 < len(data) < size and offset + len(data) != end:
         more = os.pread(fd, size - len(data), offset + len(data))
         if not more:
             break
@@ -373,19 +384,19 @@ def read_all(fd: int, size: int, offset: int) -> bytes:
     return data
 
 
-def write_all(fd: int, data: bytes, offset: int) -> int:
-    """Write all of the data, as the kernel expects of a FUSE write; where the end was before.
+def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
+    """Write all of the data, as the kernel expects of a FUSE write; where the ``end`` was before.
 
     If that fails, for lack of room most likely, nothing is left behind the old end: whoever appends is told that it has
     failed, and goes on from there.
     """
-    end = os.lseek(fd, 0, os.SEEK_END)
+    end = end_of(fd) if end is None else end
     try:
         written = os.pwrite(fd, data, offset)
         while written < len(data):
             written += os.pwrite(fd, memoryview(data)[written:], offset + written)
     except OSError:
-        if os.lseek(fd, 0, os.SEEK_END) > end:
+        if end_of(fd) > end:
             os.ftruncate(fd, end)
         raise
     return end

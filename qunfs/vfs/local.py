@@ -18,6 +18,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import (
     ContentStore,
     Stamp,
+    end_of,
     is_cut,
     is_marked,
     is_writable,
@@ -83,8 +84,8 @@ class LocalContents:
             file.local.fd = fd
             file.local.loaded = True
             if fd is not None:
-                file.local.marked, file.local.cut = is_marked(os.fstat(fd)), found is Found.BEHIND
-                file.local.reads_only = not is_writable(fd)
+                file.local.marked = found is not Found.AS_TOLD and is_marked(os.fstat(fd))
+                file.local.cut, file.local.reads_only = found is Found.BEHIND, self._store.reads_only(fd)
             if found is Found.SHORTENED:
                 await self._accept_loss(file)
             elif fd is not None and found in (Found.AHEAD, Found.DAMAGED):
@@ -152,6 +153,7 @@ class LocalContents:
 
     def opened(self, file: OpenFile, created: fattr3 | None = None) -> None:
         if created is not None:
+            file.local.is_new = not file.local.loaded
             file.local.loaded = True
 
     # --- reading and writing ------------------------------------------------------------------------------------------
@@ -162,7 +164,7 @@ class LocalContents:
         if file.local.fd is None or not self._files.is_here(file.known):
             return b""
         try:
-            data = read_all(file.local.fd, size, offset)
+            data = read_all(file.local.fd, size, offset, None if file.dirty or file.removed else file.known.size)
         except OSError as error:
             name_contents(error, file)
             raise
@@ -177,8 +179,9 @@ class LocalContents:
         file, size = handle.file, len(data)
         self._files.require_here(file, to_change=True)
         try:
-            fd = self._descriptor(file)
-            if appends and offset != (end := os.fstat(fd).st_size):
+            is_new, fd = file.local.is_new, self._descriptor(file)
+            end = 0 if is_new else end_of(fd)
+            if appends and offset != end:
                 offset = end
                 self._kernel.misplaced(file)
             if not (appends and file.dirty):
@@ -187,7 +190,7 @@ class LocalContents:
                 mark(fd)
                 file.local.marked, file.local.cut = True, False
             try:
-                end = write_all(fd, data, offset)
+                write_all(fd, data, offset, end)
                 if offset < end:
                     note_overwrite(fd, end, offset, data)
                 elif offset == end and not file.removed:
@@ -207,7 +210,8 @@ class LocalContents:
         if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
             self._open_to_change(file, kept)
         if file.local.fd is None:
-            file.local.fd = self._store.create(file.object)
+            file.local.fd = self._store.create(file.object, is_new=file.local.is_new)
+            file.local.is_new = False
             if file.removed:
                 self._files.detach(file.object)
         file.local.loaded = True
@@ -218,7 +222,7 @@ class LocalContents:
     def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
         """Open the contents, if there are any; EROFS if they still can only be read."""
         fd, found = self._open_contents(file)
-        if (fd is None and file.local.reads_only) or (fd is not None and not is_writable(fd)):
+        if (fd is None and file.local.reads_only) or (fd is not None and self._store.reads_only(fd)):
             if fd is not None:
                 os.close(fd)
             raise OSError(errno.EROFS, os.strerror(errno.EROFS))
@@ -226,7 +230,7 @@ class LocalContents:
             _require_whole(file, fd, found, kept)
         file.local.close()
         file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
-        file.local.marked = fd is not None and is_marked(os.fstat(fd))
+        file.local.marked = fd is not None and found is not Found.AS_TOLD and is_marked(os.fstat(fd))
 
     # --- telling the attribute object ---------------------------------------------------------------------------------
 
@@ -290,7 +294,7 @@ class LocalContents:
                 fd, before = None, 0
             else:
                 fd = self._descriptor(file, kept=size)
-                before = os.fstat(fd).st_size
+                before = end_of(fd)
             if size < before:
                 await self._report_before_cut(file, before)
                 fd = file.local.fd
@@ -357,7 +361,7 @@ class LocalContents:
             else:
                 await self._reports.contents.commit(file, new, who, guard)
         except StatusError:
-            if file.local.fd is not None and os.fstat(file.local.fd).st_size > before:
+            if file.local.fd is not None and end_of(file.local.fd) > before:
                 os.ftruncate(file.local.fd, before)
             if file.local.fd is not None and file.local.cut:
                 unmark(file.local.fd)

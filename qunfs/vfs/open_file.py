@@ -17,7 +17,7 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
-from qunfs.vfs.contents import shorten, unmark
+from qunfs.vfs.contents import end_of, shorten, unmark
 from qunfs.vfs.errors import StatusError
 
 SUPERUSER: Final = Credentials(0, 0)
@@ -30,6 +30,8 @@ class LocalState:
     fd: int | None = None
     loaded: bool = False
     """Whether the contents folder was looked at: from then on no descriptor means no contents."""
+    is_new: bool = False
+    """Whether the file was created while open, and has had no contents yet."""
     reads_only: bool = False
     """Whether the descriptor is good for reading only: the disk was when it was opened."""
     marked: bool = False
@@ -148,7 +150,7 @@ class OpenFile:
     def size(self) -> int:
         """The size as seen here: that of the contents while they are ahead of the attribute object."""
         if self.local.fd is not None and (self.dirty or self.removed):
-            return os.fstat(self.local.fd).st_size
+            return end_of(self.local.fd)
         return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
 
     def note_change(self, writer: Credentials, mtime: int) -> None:
@@ -173,7 +175,7 @@ class OpenFile:
     def catch_up(self) -> None:
         """Cut off what a truncation has cut whose answer nobody waited for."""
         fd = self.local.fd
-        if self.local.cut and fd is not None and not self.dirty and os.fstat(fd).st_size > self.known.size:
+        if self.local.cut and fd is not None and not self.dirty and end_of(fd) > self.known.size:
             with suppress(OSError):  # as long as the disk is read-only
                 shorten(fd, self.object, self.known.size, self.known.ctime)
 

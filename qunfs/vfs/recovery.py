@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import Final
 
 from qunfs.nfs.types import fattr3
-from qunfs.vfs.contents import ContentStore, is_cut, is_marked, read_stamp
+from qunfs.vfs.contents import ContentStore, end_of, is_cut, is_marked, read_stamp
 from qunfs.vfs.tails import true_size
 
 _TICK_NS: Final = 10_000_000
@@ -82,4 +82,4 @@ def as_left(store: ContentStore, told: fattr3) -> fattr3:
 
 def size_of(fd: int | None) -> int:
     """Missing contents have no bytes."""
-    return 0 if fd is None else os.fstat(fd).st_size
+    return 0 if fd is None else end_of(fd)
