@@ -51,6 +51,7 @@ TIERS: Final = {
     "cli/bench/test_bench_commands.py::test_counter_draws_plots_and_prints_a_table": FULL,
     "cli/bench/test_bench_commands.py::test_counter_prints_one_document": QUICK,
     "cli/bench/test_bench_commands.py::test_postmark_through_fuse_with_its_floor": FULL,
+    "cli/bench/test_bench_levels.py::test_counters_are_right_with_t_servers_dead_and_b_lying": FULL,
     "cli/test_clocks.py": LONG,
     "cli/test_compact.py": LONG,
     "cli/test_compact.py::test_a_replica_that_is_down_is_named_and_the_others_do_it": FULL,

@@ -5,12 +5,14 @@ It ends the honest one and takes its store.  The replica starts another, which w
 
 import argparse
 import contextlib
+import os
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from qunfs.block_server import process
@@ -31,17 +33,25 @@ KINDS: Final = {
     "slow": "takes a tenth of a second for each request",
     "full": "says that it has no room",
 }
+_APPENDING: Final = os.O_WRONLY | os.O_APPEND
+"""Without making a file that has just been removed."""
 
 
 class Liar(Answerer):
     """Lies in one of the KINDS."""
 
-    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem) -> None:
+    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, once: Path | None = None) -> None:
+        """With ``once`` it lies only while that file exists, and adds a byte to it for each such put or get."""
         super().__init__(store, quorums)
-        self._kind, self._last = kind, b""
+        self._kind, self._last, self._once = kind, b"", once
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """What it says."""
+        if not self._is_lying():
+            return super().answer(client, request)
+        if self._once is not None and request.kind in (PUT, GET):
+            with contextlib.suppress(FileNotFoundError), open(os.open(self._once, _APPENDING), "wb") as tally:
+                tally.write(b".")
         if self._kind == "silent":
             return None
         if self._kind == "slow":
@@ -53,7 +63,10 @@ class Liar(Answerer):
 
     def left(self, client: Client, disk_bytes: int) -> Left:
         """What it tells of its space."""
-        return super().left(client, 0 if self._kind == "full" else disk_bytes)
+        return super().left(client, 0 if self._kind == "full" and self._is_lying() else disk_bytes)
+
+    def _is_lying(self) -> bool:
+        return self._once is None or self._once.exists()
 
     def _served(self, honest: Answer) -> Answer:
         old, self._last = self._last, honest[1]
@@ -91,12 +104,13 @@ def main() -> int:
     parser.add_argument("directory")
     parser.add_argument("--server", type=int, required=True)
     parser.add_argument("--kind", choices=KINDS, required=True, help="; ".join(map(" ".join, KINDS.items())))
+    parser.add_argument("--once", type=Path, metavar="FILE", help="lie only while FILE exists, and count in its size")
     given = parser.parse_args()
     cluster = load(given.directory)
     if (honest := block_pid(cluster, given.server)) is not None:
         processes.send_signal(honest, signal.SIGKILL)
         processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
-    return process.run(cluster, given.server, False, partial(Liar, given.kind))
+    return process.run(cluster, given.server, False, partial(Liar, given.kind, once=given.once))
 
 
 if __name__ == "__main__":

@@ -280,7 +280,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--kind", choices=[*KINDS, *relentless.KINDS], default="wrong-answers", help="how it lies")
     parser.add_argument("--durability", choices=("sync", "async"), default="sync")
     parser.add_argument(
-        "--once", type=Path, metavar="FILE", help=f"be honest until FILE exists; for {', '.join(relentless.KINDS)}"
+        "--once", type=Path, metavar="FILE", help=f"lie only while FILE exists; for {', '.join(relentless.KINDS)}"
     )
     given = parser.parse_args(arguments)
     if given.once is not None and given.kind not in relentless.KINDS:

@@ -25,7 +25,7 @@ class Relentless(LyingReplica):
     """What such liars know, and what each of them can do; the kinds choose from it."""
 
     def __init__(self, *arguments: Any, begun: Callable[[], bool] = always, **named: Any) -> None:
-        """Lies once ``begun`` says so; until then it is honest."""
+        """Lies while ``begun`` says so, and is honest otherwise."""
         super().__init__(*arguments, **named)
         self._begun = begun
         self._lying = False
@@ -38,7 +38,7 @@ class Relentless(LyingReplica):
 
     def hear(self, message: ToServer) -> None:
         """See what the others have, and whom the client goes by."""
-        self._lying = self._lying or self._begun()
+        self._lying = self._begun()
         if not isinstance(message, Update):
             return
         self.rounds += 1

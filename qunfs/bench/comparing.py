@@ -1,4 +1,4 @@
-"""The comparison of fault levels: every workload at each, and the baseline beside it."""
+"""The paper's benchmarks at each fault level, one level after the other, and the baseline beside them."""
 
 import math
 import time
@@ -46,15 +46,14 @@ class Plan:
 
 
 QUICK: Final = Plan(
-    timing=Timing(seconds=1.5, warm_up_s=0.5, repeat=2, attempts=2),
-    contention=Timing(seconds=1.0, warm_up_s=0.3, repeat=1, attempts=1),
+    timing=Timing(seconds=0.4, warm_up_s=0.1, repeat=1, attempts=1),
+    contention=Timing(seconds=0.4, warm_up_s=0.1, repeat=1, attempts=1),
     clients=(1, 16),
-    calls=60,
-    direct=(50, 150),
+    calls=20,
+    direct=(20, 60),
     through_fuse=None,
     contending=(0, contention.CONTENDING_MAX),
-    hurry_after_s=180.0,
-    skip_after_s=300.0,
+    skip_after_s=120.0,
 )
 FULL: Final = Plan(
     timing=Timing(seconds=3.0, warm_up_s=0.7, repeat=5, attempts=ATTEMPTS),
@@ -107,7 +106,7 @@ class Comparison:
                     self._through_fuse(system, servers, on_step)
             else:
                 self.left_out.append(b)
-                on_step("short of time: queries, NFS procedures and PostMark are left out")
+                on_step("short of time: queries, NFS procedures and direct calls are left out")
         self._baseline(b)
 
     def _counter(self, system: System, servers: Servers, operation: str, clients: Sequence[int]) -> None:
@@ -134,7 +133,7 @@ class Comparison:
         repeat, attempts = self._timing().repeat, self._timing().attempts
         on_step("calling the NFS procedures")
         self._add(service.nfs(system, self.plan.calls, repeat, attempts, self.tell.progress))
-        on_step("PostMark's actions, without PostMark")
+        on_step("direct calls that create, change and remove files")
         files, transactions = self.plan.direct
         self._add(service.direct_postmark(system, files, transactions, 1, attempts, self.tell.progress))
 

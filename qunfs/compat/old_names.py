@@ -255,6 +255,8 @@ RENAMED: Final = {
     "qunfs.cli.fsck.PROGRESS_EVERY_S": "qunfs.cli.progress.PROGRESS_EVERY_S",
     "qunfs.cli.fsck.PROGRESS_LINES_EVERY_S": "qunfs.cli.progress.PROGRESS_LINES_EVERY_S",
     "qunfs.cli.health.check": "qunfs.cli.status_view.tell_verdict",
+    "qunfs.cli.bench.compare.COUNTERS": "qunfs.compat.old_columns.COUNTERS",
+    "qunfs.cli.bench.compare.SERVICE": "qunfs.compat.old_columns.SERVICE",
     "qunfs.cli.learners.Answers": "qunfs.admin.cluster_status.Answers",
     "qunfs.cli.learners.faults_left": "qunfs.admin.cluster_status.faults_left",
     "qunfs.cli.learners.figure": "qunfs.scan.replica_status.ReplicaStatus",

@@ -1,3 +1,4 @@
+import re
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ RESULTS = [
     record("contention", operation="fetch", parts=CONTENTION),
     record("nfs", parts=[part("getattr", type="query"), part("create", type="update")]),
     record("postmark", 0, operation="transaction", variant="direct"),
+    record("postmark", 0, operation="transaction", variant="fuse"),
     record("postmark", None, operation="transaction", variant="directory"),
     record("work", variant="fuse", share_of_passthrough=0.5, parts=[part("rm", cold=False, share_of_passthrough=0.5)]),
     record("soak", files=5, samples=[sample(1, 2, 3)] * 6, drift=[{"what": "p99, ms", "ratio": 1.25}]),
@@ -66,7 +68,14 @@ def test_nothing_is_drawn_of_the_papers_points_alone() -> None:
 
 def test_a_page_needs_no_other_file(written: list[Path]) -> None:
     text = page([document("compare", RESULTS, left_out=[4])], written)
-    assert text.count("<img") == len(plots.ALL)
+    top, _, folded = text.partition("<details")
+    assert re.findall('alt="plot: (.*?)"', top) == ["latency", "throughput"]
+    assert set(plots.ALL) - set(re.findall('alt="plot: (.*?)"', folded)) == {
+        "postmark",
+        "direct-calls",
+        "server-cpu",
+        "wire",
+    }
     assert 'src="data:' in text
     assert "href=" not in text
     assert "For want of time only counters were measured at b=4" in text

@@ -7,10 +7,11 @@ A *document* is what one command measured.  Its ``results`` are *records*, one p
 import json
 import math
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from statistics import median
+from types import UnionType
 from typing import Any, Final
 
 from qunfs.bench.harness import machine
@@ -24,6 +25,10 @@ FOREIGN_MAX: Final = 0.05
 
 Figures = dict[str, Any]
 """Names and values, as they go into JSON."""
+
+FAULTS: Final = ("healthy", "lying", "dead")
+"""What a record's ``fault`` may be; one without it is healthy.  In this order the fewest servers must be restarted."""
+HEALTHY, LYING, DEAD = FAULTS
 
 PERCENTILE_FIELDS: Final = ("p50", "p90", "p99", "p99.9", "mean", "deviation", "max")
 
@@ -72,6 +77,12 @@ MEASURED: Final[Mapping[str, str]] = {
 _LATER: Final = frozenset({"unix_connections"})
 """What documents may lack that were made before it was told."""
 REQUIRED: Final = (*CONFIGURATION, *(name for name in MEASURED if name not in _LATER), "runs")
+_KINDS: Final[Mapping[str, type | UnionType]] = {
+    "b": int | None,
+    "ops_per_s": int | float | None,
+    "latency_us": Mapping | None,
+    "runs": list,
+}
 
 
 def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figures:
@@ -161,7 +172,9 @@ def complaints(made: Any) -> list[str]:
         missing = [name for name in REQUIRED if not isinstance(one, Mapping) or name not in one]
         if missing:
             wrong.append(f"result {place} lacks {', '.join(missing)}")
-    return wrong
+        elif odd := [name for name, kind in _KINDS.items() if not isinstance(one[name], kind)]:
+            wrong.append(f"result {place} has no valid {odd[0]}")
+    return wrong + [f"it lacks {name}" for name in ("workload", "command", "finished") if name not in made]
 
 
 def read(path: Path) -> Figures:
@@ -171,27 +184,48 @@ def read(path: Path) -> Figures:
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}") from error
     except ValueError as error:
-        raise LocalError(f"{path}: not JSON; name a file that qunfs bench has written with --json") from error
+        raise LocalError(f"{path}: not JSON, perhaps cut off; measure again, or take the file away") from error
     wrong = complaints(made)
     if wrong:
         raise LocalError(f"{path}: {wrong[0]}; measure again, or take the file away")
     return dict(made)
 
 
-def read_all(directory: Path) -> list[Figures]:
-    """All documents in a directory, by name; other JSON files in it are left alone.  Raises LocalError for none."""
+def read_all(directory: Path, on_damage: Callable[[str], object] | None = None) -> list[Figures]:
+    """All documents in a directory, by name; the JSON files of other programs are left alone.
+
+    ``on_damage`` is told of each file that cannot be read.  Raises LocalError for such a file if nobody is told, and
+    when there is no document.
+    """
     try:
         files = sorted(directory.iterdir())
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory with results of qunfs bench") from error
     found = []
     for path in files:
-        if path.suffix == ".json":
-            with suppress(LocalError):
+        if path.suffix == ".json" and not _is_foreign(path):
+            try:
                 found.append(read(path))
+            except LocalError as error:
+                if on_damage is None:
+                    raise
+                on_damage(str(error))
     if not found:
         raise LocalError(f"{directory}: no results there; make some with: qunfs bench compare --out {directory}")
     return found
+
+
+def _is_foreign(path: Path) -> bool:
+    """Whether a file is whole and somebody else's.  Of a broken one nobody can tell."""
+    with suppress(OSError, ValueError):
+        made = json.loads(path.read_text())
+        return not isinstance(made, Mapping) or (made.get("schema") != SCHEMA and "schema_version" not in made)
+    return False
+
+
+def fault_of(one: Mapping[str, Any]) -> str:
+    """What struck a record's runs."""
+    return str(one.get("fault", HEALTHY))
 
 
 def per(total: float, operations: float) -> float:

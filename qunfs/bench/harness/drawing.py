@@ -1,5 +1,10 @@
-"""How plots look, as PNG and SVG: black and white by markers, lines and hatches, error bars over the runs."""
+"""How plots look, as PNG and SVG.
 
+Measured lines are solid, with error bars over the runs and hollow points where others disturbed them.  Projections are
+dashed, and the paper's figures are grey and dotted.  Lines differ in their markers as well as in colour.
+"""
+
+import io
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle
@@ -22,10 +27,12 @@ _STYLES: Final = (
     ("v", (0, (3, 1, 1, 1))),
     ("x", (0, (1, 1))),
 )
-_COLORS: Final = ("black", "tab:blue", "tab:orange", "tab:green")
-"""The next one is taken when the styles are used up."""
+_COLORS: Final = ("#0072b2", "#e69f00", "#b5367f", "#009e73", "#56b4e9", "#d55e00", "black")
+"""After Okabe and Ito's palette for the colour-blind."""
 _HATCHES: Final = ("", "///", "...", "xxx", "---", "ooo", "|||", "+++")
-_PAPER_STYLE: Final[dict[str, Any]] = {"color": "0.45", "linestyle": ":", "markerfacecolor": "white", "linewidth": 1.0}
+_PAPER_STYLE: Final[dict[str, Any]] = {"color": "0.45", "linestyle": ":", "linewidth": 1.4, "markersize": 6}
+_PAPER_MARKERS: Final = "+x12"
+_DISTURBED: Final = "hollow: disturbed"
 _RC: Final[dict[Any, Any]] = {
     "svg.hashsalt": "qunfs",
     "font.size": 9.0,
@@ -48,10 +55,15 @@ class Line:
     low: list[float] = field(default_factory=list)
     high: list[float] = field(default_factory=list)
     from_paper: bool = False
+    projected: bool = False
+    disturbed: list[int] = field(default_factory=list)
+    """Which of the points."""
 
-    def add(self, x: float, y: float | None, spread: Sequence[float] = ()) -> None:
+    def add(self, x: float, y: float | None, spread: Sequence[float] = (), *, disturbed: bool = False) -> None:
         """One more point; none where there is no figure."""
         if y is not None:
+            if disturbed:
+                self.disturbed.append(len(self.x))
             self.x.append(x)
             self.y.append(y)
             self.low.append(max(0.0, y - min(spread, default=y)))
@@ -85,8 +97,8 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
             axes = made.add_subplot(rows, 2, place)
             axes.set_title(name, fontsize=9)
             axes.plot(first.x, first.y, label=first.label, color="black", marker="o", linewidth=2.5)
-            for line, (marker, dashes) in zip(others, cycle(_STYLES)):
-                axes.plot(line.x, line.y, label=line.label, marker=marker, markersize=4, linestyle=dashes, linewidth=1)
+            for line, (marker, _), color in zip(others, cycle(_STYLES), cycle(_COLORS[:-1])):
+                axes.plot(line.x, line.y, label=line.label, color=color, marker=marker, markersize=4, linewidth=1)
             axes.set(xticks=first.x, xlabel=x_label, ylim=(0, None))
             axes.spines[["top", "right"]].set_visible(False)
         made.legend(*made.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
@@ -127,19 +139,7 @@ def lines_plot(
     if not any(not line.from_paper for line in shown):
         return None
     made, axes = _new(title, x_label, y_label)
-    ours = papers = 0
-    for line in shown:
-        marker, dashes = _STYLES[(papers if line.from_paper else ours) % len(_STYLES)]
-        if line.from_paper:
-            axes.plot(line.x, line.y, marker=marker, label=line.label, **_PAPER_STYLE)
-            papers += 1
-            continue
-        color = _COLORS[ours // len(_STYLES) % len(_COLORS)]
-        ours += 1
-        axes.errorbar(
-            line.x, line.y, yerr=(line.low, line.high), label=line.label,
-            color=color, marker=marker, markersize=4, linestyle=dashes, linewidth=1.2, capsize=3,
-        )  # fmt: skip
+    _draw(axes, shown)
     if log_x:
         axes.set_xscale("log")
     else:
@@ -149,10 +149,60 @@ def lines_plot(
     else:
         axes.set_ylim(bottom=0)
     if len(shown) > LEGEND_INSIDE_MAX:
-        made.legend(loc="outside lower center", ncols=2, frameon=False, fontsize=8)
+        made.legend(*_legend(made), loc="outside lower center", ncols=2, frameon=False, fontsize=8)
     else:
-        axes.legend(frameon=False, fontsize=8)
+        axes.legend(*_legend(made), frameon=False, fontsize=8)
     return made
+
+
+def shares_plot(panels: Mapping[str, Sequence[Line]], x_names: Sequence[str], y_label: str) -> "Figure":
+    """Small plots in a row, by their titles, over named places.  A line's place in its panel decides its look."""
+    import matplotlib
+    from matplotlib.figure import Figure
+
+    alone = len(panels) == 1
+    with matplotlib.rc_context(_RC):
+        made = Figure(figsize=(3.3 * len(panels), 3.4 if alone else 3.1), layout="constrained")
+        for axes, (title, lines) in zip(made.subplots(1, len(panels), squeeze=False)[0], panels.items(), strict=True):
+            _draw(axes, lines)
+            axes.set_title(title, fontsize=10)
+            axes.set_xticks(range(len(x_names)), x_names)
+            axes.set(ylabel=y_label, xlim=(-0.3, len(x_names) - 0.7), ylim=(0, None))
+            axes.spines[["top", "right"]].set_visible(False)
+        handles, labels = _legend(made)
+        columns = 2 if alone else 3 * len(panels) - 3
+        made.legend(
+            handles, labels, loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
+        )
+    return made
+
+
+def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
+    for place, line in enumerate(line for line in lines if not line.from_paper):
+        if not line.x:
+            continue
+        color, marker = _COLORS[place % len(_COLORS)], _STYLES[place % (len(_STYLES) - 1)][0]
+        if line.projected:
+            axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6)
+            continue
+        style: dict[str, Any] = {"color": color, "marker": marker, "markersize": 6}
+        axes.errorbar(line.x, line.y, yerr=(line.low, line.high), label=line.label, linewidth=1.6, capsize=3, **style)
+        x, y = [line.x[i] for i in line.disturbed], [line.y[i] for i in line.disturbed]
+        if x:
+            axes.plot(x, y, linestyle="", markerfacecolor="white", zorder=3, **style)
+    if any(line.disturbed and not line.projected for line in lines):
+        axes.plot([], [], "o", color="black", markerfacecolor="white", label=_DISTURBED)
+    for line, marker in zip((line for line in lines if line.from_paper and line.x), cycle(_PAPER_MARKERS)):
+        axes.plot(line.x, line.y, marker=marker, label=line.label, **_PAPER_STYLE)
+
+
+def _legend(made: "Figure") -> tuple[list[Any], list[str]]:
+    """Each label once, measured lines first."""
+    from matplotlib.container import ErrorbarContainer
+
+    found = {label: one for axes in made.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
+    labels = sorted(found, key=lambda label: (label == _DISTURBED, not isinstance(found[label], ErrorbarContainer)))
+    return [found[label] for label in labels], labels
 
 
 def bars_plot(
@@ -166,8 +216,8 @@ def bars_plot(
     for place, (label, values) in enumerate(groups):
         at = [i + (place - (len(groups) - 1) / 2) * width for i in range(len(names))]
         heights = [value or 0.0 for value in values]
-        shade = "white" if place else "0.35"
-        axes.bar(at, heights, width, label=label, color=shade, edgecolor="black", hatch=_HATCHES[place % len(_HATCHES)])
+        color = "0.75" if label.startswith("paper") else _COLORS[place % len(_COLORS)]
+        axes.bar(at, heights, width, label=label, color=color, edgecolor="white", hatch=_HATCHES[place % len(_HATCHES)])
     axes.set_xticks(range(len(names)), names, rotation=45, ha="right")
     axes.grid(visible=False, axis="x")
     axes.legend(frameon=False, fontsize=8)
@@ -201,3 +251,13 @@ def save(made: "Figure", stem: Path) -> list[Path]:
             except OSError as error:
                 raise LocalError(f"{path}: {error.strerror}; name a directory that you can write to") from error
     return paths
+
+
+def as_svg(made: "Figure") -> bytes:
+    """The figure for a page."""
+    import matplotlib
+
+    image = io.BytesIO()
+    with matplotlib.rc_context(_RC):
+        made.savefig(image, format="svg", metadata={"Date": None})
+    return image.getvalue()

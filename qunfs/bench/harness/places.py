@@ -8,11 +8,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness.document import FOREIGN_MAX, WITHOUT_SERVERS, Figures
+from qunfs.bench.harness.document import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.rounds import set_ratio
-from qunfs.bench.harness.runs import Servers
+from qunfs.bench.harness.runs import Servers, Strike
 from qunfs.bench.system import System, scratch_name, uninterrupted
 from qunfs.protocol.model.errors import LocalError
 
@@ -28,6 +28,8 @@ class Place:
     servers: Servers
     mounted: Callable[[], contextlib.AbstractContextManager[Sequence[int]]]
     """Mounts it afresh for a block, which is given the processes that serve it."""
+    trial: Callable[[Callable[[Strike], Figures]], Figures] = lambda measure: measure(contextlib.nullcontext)
+    """Has the record of one run made, with this place's fault."""
 
 
 def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Place]:
@@ -92,7 +94,9 @@ def judged(place: Place, run: Figures) -> Figures:
 def conditions_of(one: Mapping[str, Any]) -> str:
     """What is unusual about a record's cluster, each part after a comma."""
     contents = ", replicated" if one.get("contents") == "replicated" else ""
-    return contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "")
+    faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
+    fault = f", {one['fault']}" if "fault" in one else ""
+    return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + fault
 
 
 def name_of(one: Mapping[str, Any]) -> str:
@@ -109,6 +113,7 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
         "async": {"durability": "async"},
         "local": {"contents": "local"},
         "least_delay": {"delay_ms": least_delay},
+        "healthy": {"fault": HEALTHY, "struck": []},
     }
     turns = list(zip(configurations, runs, strict=True))
     for ours, run in turns:

@@ -31,6 +31,8 @@ class Replicas:
         self._system, self._core, self._token = system, core, token
         self.answer_seconds_max = ANSWER_SECONDS_MAX
         """How long a replica may take to say how it is; shorter where some are not expected to."""
+        self.dead: set[int] = set()
+        """Those that were killed, and are not asked."""
 
     @property
     def n(self) -> int:
@@ -50,7 +52,8 @@ class Replicas:
         """What each counts; None for one that does not answer in time."""
         if not self._system.is_temporary:  # one may be down, and is not waited for at each look
             return trio.from_thread.run(asking.ask_all, self._core, trio_token=self._token)
-        return trio.from_thread.run(ask_all, self._core, self.n, self.answer_seconds_max, trio_token=self._token)
+        alive, seconds = set(range(self.n)) - self.dead, self.answer_seconds_max
+        return trio.from_thread.run(asking.answers_of, self._core, alive, seconds, trio_token=self._token)
 
     def query(self, call: Call) -> Answer:
         """The answer to a query.  Raises LocalError when there is none in time."""

@@ -1,5 +1,6 @@
 """One measured run of closed loops against servers, and runs that are repeated when others disturbed them."""
 
+import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -21,6 +22,8 @@ REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
 Tell = Callable[[str], object]
 """Takes a line on what goes on."""
+Strike = Callable[[], contextlib.AbstractContextManager[object]]
+"""Goes round the measured part of a run, in which a fault may strike."""
 
 
 class Servers(Protocol):
@@ -94,7 +97,7 @@ class Window:
         done, length = len(latencies_ns), max(SHORTEST_S, ended.at - began.at)
         seconds = length if seconds is None else max(SHORTEST_S, seconds)
         scale = length / seconds  # the servers' counters are asked for a moment later, at full load many milliseconds
-        others = foreign(began, ended, unknown_cpu_s)
+        others = foreign(began, ended, unknown_cpu_s + work.buried_cpu_s)
         rounds = per(counters.get("round_trips", 0), done)
         busiest = work.cpu_us_per_request()["max"]
         clients_bytes = counters.get("wire_bytes", 0)
@@ -135,6 +138,7 @@ def loops(
     timing: Timing,
     on_progress: Progress | None = None,
     others: Sequence[int] = (),
+    strike: Strike = contextlib.nullcontext,
 ) -> tuple[Figures, Together]:
     """One run of clients that are ready; the warm-up is cut off.
 
@@ -144,7 +148,8 @@ def loops(
     schedule = clients.begin(timing.warm_up_s, timing.seconds)
     clients.follow(schedule.measured_from, schedule.begin, on_progress)
     window = Window(servers.n, servers.q, look(servers.pids(), servers.ask(), ours))
-    clients.follow(schedule.until, schedule.begin, on_progress)
+    with strike():
+        clients.follow(schedule.until, schedule.begin, on_progress)
     ended = Together(clients.reports())
     after = look(servers.pids(), servers.ask(), ours)
     figures = window.figures(after, ended.latencies_ns, timing.seconds, ended.cpu_s, ended.rss_mb, ended.counters)

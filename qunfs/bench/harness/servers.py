@@ -39,6 +39,8 @@ class Work:
         self.cpu_s = [
             max(0.0, late.cpu_s - early.cpu_s) if early.cpu_s or early.counters else 0.0 for early, late in pairs
         ]
+        self.buried_cpu_s = sum(early.cpu_s for early, late in pairs if early.rss_bytes and not late.rss_bytes)
+        """What servers that died here meanwhile had used before.  The kernel's accounts of them are gone."""
         self.requests = [max(0.0, grown(early, late, "frames") - 1) for early, late in pairs]
         self.wire_bytes = sum(grown(early, late, "wire_bytes") for early, late in pairs)
         self.fsyncs = sum(grown(early, late, "fsyncs") for early, late in pairs)

@@ -1,4 +1,4 @@
-"""Results as one HTML page that needs nothing else: tables, plots, the machine, what the figures mean."""
+"""Results as one HTML page that needs nothing else: what fault levels cost at the top, all else folded away."""
 
 import base64
 import html
@@ -8,48 +8,125 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.document import MEASURED
+from qunfs.bench.harness.drawing import as_svg
+from qunfs.bench.report import answers, level_plot, levels
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
 Cell = Callable[[Figures], str]
 
 _STYLE: Final = """
-body { font: 15px/1.45 sans-serif; max-width: 72rem; margin: 2rem auto; padding: 0 1rem; color: #111; }
-table { border-collapse: collapse; margin: .6rem 0 1.4rem; font-size: 13px; }
-th, td { border: 1px solid #bbb; padding: .2rem .5rem; text-align: right; }
-th { background: #eee; } td.text { text-align: left; }
-img { max-width: 100%; height: auto; margin: .5rem 0; }
-.plots { display: grid; grid-template-columns: repeat(auto-fit, minmax(26rem, 1fr)); gap: 1rem; }
-code { background: #f2f2f2; padding: 0 .2rem; } .small { color: #555; font-size: 13px; }
+body { font: 16px/1.45 system-ui, sans-serif; max-width: 60rem; margin: 1.2rem auto; padding: 0 .8rem;
+  color: #111; background: #fff; overflow-wrap: anywhere; }
+h1 { font-size: 1.5rem; margin: 0 0 .6rem; } h2 { font-size: 1.15rem; margin: 1.6rem 0 .4rem; }
+.answers { padding-left: 1.2rem; margin: .6rem 0 1rem; } .answers li { margin: .25rem 0; }
+.damaged { border: 2px solid #d55e00; padding: .4rem .7rem; }
+.wide { overflow-x: auto; overflow-wrap: normal; }
+table { border-collapse: collapse; margin: .4rem 0; font-size: 13px; font-variant-numeric: tabular-nums; }
+th, td { padding: .15rem .3rem; text-align: right; border-bottom: 1px solid #ddd; } .text { text-align: left; }
+.levels { width: 100%; font-size: 15px; } .levels td { white-space: nowrap; }
+.levels tbody { border-top: 2px solid #777; } .levels .band { display: none; }
+.levels tbody th { font-weight: normal; text-align: left; vertical-align: top; }
+.levels small { display: inline-block; min-width: 4.6em; font-size: 13px; color: #555; }
+.levels i { display: inline-block; width: 1.1em; font-style: normal; }
+.healthy i { color: #0072b2; } .dead i { color: #e69f00; } .lying i { color: #b5367f; }
+.plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(26rem, 100%), 1fr)); gap: .8rem; }
+.plots.shares { grid-template-columns: repeat(auto-fill, minmax(min(17rem, 100%), 1fr)); margin: 1rem 0; }
+img { width: 100%; height: auto; }
+details { border-top: 1px solid #ccc; padding: .45rem 0; } summary { cursor: pointer; }
+code { background: #f2f2f2; padding: 0 .2rem; } .small, dl { color: #444; font-size: 13px; } dt { font-weight: bold; }
+@media (max-width: 44rem) {
+  body { font-size: 15px; } h1 { font-size: 1.25rem; } .levels { font-size: 12px; } .levels thead { font-size: 10px; }
+  .levels th, .levels td { padding: .15rem .15rem; } .levels td:nth-last-child(-n+2) { white-space: normal; }
+  .levels .about { display: none; } .levels .band { display: table-row; background: #f0f0f0; }
+  .levels small { display: block; min-width: 0; font-size: 11px; }
+}
 """
+_MARKERS: Final = dict(zip(levels.SHOWN_FAULTS, ("&#9679;", "&#9632;", "&#9650;"), strict=True))
+"""As in the plots."""
+_LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
+"""Plots that say no more than the table of levels, or than one column of the others."""
 
 
-def page_of(documents: Sequence[Figures]) -> str:
+def page_of(documents: Sequence[Figures], damaged: Sequence[str] = ()) -> str:
     """The page for some documents, with the plots that they make."""
     with tempfile.TemporaryDirectory(prefix="qunfs-report-") as made:
-        return page(documents, plot(documents, Path(made)))
+        return page(documents, plot(documents, Path(made)), damaged)
 
 
-def page(documents: Sequence[Figures], plots: Sequence[Path]) -> str:
-    """The page for some documents and files of :func:`plot`, of which it takes the SVG ones in."""
-    images = [_image(path) for path in plots if path.suffix == ".svg"]
-    parts = [
-        f"<h1>qunfs: benchmark results</h1>{_conditions(documents)}",
-        f'<div class="plots">{"".join(images)}</div>' if images else "",
-        *map(_section, documents),
-        _meanings(),
+def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[str] = ()) -> str:
+    """The page for some documents and files of :func:`plot`; ``damaged`` says which results could not be read."""
+    tables = levels.tables(documents)
+    title = "What does a fault level cost?" if tables else "Benchmark results"
+    drawn = [
+        _image(path.stem, path.read_bytes()) for path in plots if path.suffix == ".svg" and path.stem not in _LEFT_OUT
     ]
-    title = html.escape(", ".join(dict.fromkeys(str(one["workload"]) for one in documents)))
-    head = (
-        f'<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>qunfs bench: {title}</title>'
-    )
-    body = "".join(parts)
+    parts = [
+        f"<h1>{title}</h1>",
+        "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
+        *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in damaged),
+        *(f"<h2>{html.escape(table.conditions)}</h2>" * (len(tables) > 1) + _answer(table) for table in tables),
+        _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
+        if drawn
+        else "",
+        *(_folded(f"All figures: {_name_of(one)}", _section(one), is_open=not tables) for one in documents),
+        _folded("Machine and versions", _conditions(documents)),
+        _folded("What the figures mean", _meanings()),
+    ]
+    head = f'<meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>qunfs: {title}</title>'
+    body = "\n".join(parts)
     return f'<!DOCTYPE html>\n<html lang="en"><head>{head}<style>{_STYLE}</style></head><body>{body}</body></html>\n'
 
 
-def _image(path: Path) -> str:
-    data = base64.b64encode(path.read_bytes()).decode("ascii")
-    return f'<img alt="{html.escape(path.stem)}" src="data:image/svg+xml;base64,{data}">'
+def _title_of_plots(documents: Sequence[Figures]) -> str:
+    kinds = {one["durability"] for made in documents if made["workload"] != "levels" for one in made["results"]}
+    return "More plots" + ", of runs without fsync" * (kinds - {None} == {"async"})
+
+
+def _name_of(document: Figures) -> str:
+    is_direct = document["workload"] == "postmark" and all(one["variant"] == "direct" for one in document["results"])
+    return "direct calls" if is_direct else str(document["workload"])
+
+
+def _answer(table: levels.Table) -> str:
+    said = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
+    if 2 * sum(one["disturbed"] for one in table.records.values()) > len(table.records):
+        said += "<li><b>Other programs disturbed most of these runs. Measure again on an idle machine.</b></li>"
+    about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
+    figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
+    head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
+    body = "".join(_level(table, level) for level in table.levels)
+    drawn = "".join(_image(one.name, as_svg(level_plot.plot_of(table, [one]))) for one in level_plot.plotted(table))
+    return (
+        f"<ul class='answers'>{said}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
+        f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"
+    )
+
+
+def _level(table: levels.Table, level: levels.Level) -> str:
+    """What a level is stands left of its figures, and on a phone in a band above them."""
+    faults, name = table.faults(level), f"<b>{html.escape(level.name)}</b>"
+    band = f"<th colspan='{1 + len(levels.HEAD)}'>{name}: {level.servers}, survives {level.survives}</th>"
+    about = "".join(
+        f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)
+    )
+    lines = [f"<tr class='band'>{band}</tr>"]
+    for place, fault in enumerate(faults):
+        cells = [
+            f"<b>{share}</b> <small>{figure}</small>" if share else figure
+            for share, figure in table.cells(level, fault)
+        ]
+        state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{level.state(fault)}</td>"
+        lines.append(f"<tr>{'' if place else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
+    return f"<tbody>{''.join(lines)}</tbody>"
+
+
+def _folded(title: str, content: str, *, is_open: bool = False) -> str:
+    return f"<details{' open' * is_open}><summary>{html.escape(title)}</summary>{content}</details>"
+
+
+def _image(name: str, svg: bytes) -> str:
+    return f'<img alt="plot: {html.escape(name)}" src="data:image/svg+xml;base64,{base64.b64encode(svg).decode()}">'
 
 
 def _conditions(documents: Iterable[Figures]) -> str:
@@ -58,20 +135,14 @@ def _conditions(documents: Iterable[Figures]) -> str:
     for one in documents:
         rows = [(name, value) for part in ("machine", "versions") for name, value in one.get(part, {}).items()]
         seen["; ".join(f"{name} {value}" for name, value in rows if value not in ("", None))] = None
-    told = "".join(f"<p class='small'>{html.escape(text)}</p>" for text in seen)
-    return (
-        "<p>All servers and clients of a run share one machine. What servers would do with a machine each is "
-        f"<em>projected</em> from their processor time, and called so.</p>{told}"
-    )
+    return "".join(f"<p class='small'>{html.escape(text)}</p>" for text in seen)
 
 
 def _section(document: Figures) -> str:
     workload = str(document["workload"])
     results = document["results"]
-    blocks = [
-        f"<h2>{html.escape(workload)}</h2><p class='small'><code>{html.escape(str(document['command']))}</code>, "
-    ]
-    blocks.append(f"finished {html.escape(str(document['finished']))}</p>{_table(results, _RESULT)}")
+    command, finished = (html.escape(str(document[name])) for name in ("command", "finished"))
+    blocks = [f"<p class='small'><code>{command}</code>, finished {finished}</p>{_table(results, _RESULT)}"]
     rows = [{**one, **part} for one in results for part in one.get("parts", [])]
     if rows:
         blocks.append(_table(rows, {"contention": _CONTENTION, "work": _STEP}.get(workload, _PART)))
@@ -89,12 +160,15 @@ def _section(document: Figures) -> str:
 
 def _table(rows: Sequence[Figures], columns: Sequence[tuple[str, Cell]]) -> str:
     shown = [(name, [cell(one) for one in rows]) for name, cell in columns]
-    shown = [(name, cells) for name, cells in shown if any(cells)]
+    alike = [(name, cells[0]) for name, cells in shown if name in _SETTINGS and len(rows) > 1 and len(set(cells)) == 1]
+    shown = [(name, cells) for name, cells in shown if any(cells) and name not in dict(alike)]
+    in_all = html.escape(", ".join(f"{name} {text}" for name, text in alike if text))
     head = "".join(f"<th>{html.escape(name)}</th>" for name, _ in shown)
     lines = []
     for place in range(len(rows)):
         lines.append("".join(_cell(cells[place]) for _, cells in shown))
-    return f"<table><tr>{head}</tr>{''.join(f'<tr>{line}</tr>' for line in lines)}</table>"
+    table = f"<div class='wide'><table><tr>{head}</tr>{''.join(f'<tr>{line}</tr>' for line in lines)}</table></div>"
+    return f"<p class='small'>In all rows: {in_all}.</p>{table}" if in_all else table
 
 
 def _cell(text: str) -> str:
@@ -133,20 +207,16 @@ def _range(one: Figures) -> str:
     return f"{shown(min(values))} - {shown(max(values))}" if len(values) > 1 else ""
 
 
+_SETTINGS: Final = frozenset({"workload", "variant", "operation", "cluster", "clients", "durability", "contents"})
+"""Columns that are said once, above a table, where all its rows agree."""
 _COSTS: Final = (
     ("p50 us", at("latency_us", "p50")),
-    ("p90", at("latency_us", "p90")),
     ("p99", at("latency_us", "p99")),
-    ("p99.9", at("latency_us", "p99.9")),
-    ("mean", at("latency_us", "mean")),
-    ("server us/request", at("server_cpu_us_per_request", "median")),
-    ("busiest", at("server_cpu_us_per_request", "max")),
-    ("client us/op", at("client_cpu_us_per_op")),
+    ("server us", at("server_cpu_us_per_request", "max")),
+    ("client us", at("client_cpu_us_per_op")),
     ("bytes/op", at("wire_bytes_per_op")),
     ("trips/op", at("round_trips_per_op")),
     ("updates/trip", at("updates_per_round_trip")),
-    ("repairs/op", at("repairs_per_op")),
-    ("fsyncs/op", at("fsyncs_per_op")),
 )
 _RATIOS: Final = (
     ("of passthrough", at("share_of_passthrough")),
@@ -159,22 +229,22 @@ _RATIOS: Final = (
     *((name, at(name)) for name in ("figure", "unit", "ratio")),
 )
 _STEP: Final = (
-    *((name, at(name)) for name in ("variant", "b", "durability", "operation", "seconds")),
+    *((name, at(name)) for name in ("variant", "b", "fault", "durability", "operation", "seconds")),
     *_RATIOS,
     *_COSTS,
 )
 _RESULT: Final = (
-    *((name, at(name)) for name in ("workload", "variant", "attackers", "work", "operation", "size")),
-    *((name, at(name)) for name in ("b", "n", "clients", "durability")),
+    *((name, at(name)) for name in ("workload", "variant", "attackers", "work", "operation", "size", "cluster")),
+    *((name, at(name)) for name in ("b", "t", "fault", "clients", "durability", "contents")),
     ("ops/s", _ops_per_s),
     ("range", _range),
     ("of goodput alone", at("goodput_share")),
     *_RATIOS,
+    ("stall ms", at("stall_ms")),
+    ("lies", at("lies")),
+    ("lies about blocks", at("block_lies")),
     *_COSTS,
-    ("Unix sockets", at("unix_connections")),
-    ("server MB", at("memory_mb", "server_max")),
     ("projected ops/s", at("projected_ops_per_s")),
-    ("foreign CPU", at("foreign_cpu")),
 )
 _PART: Final = (*((name, at(name)) for name in ("b", "size", "operation", "type", "objects")), *_COSTS)
 _DRIFT: Final = (
@@ -194,8 +264,4 @@ _CONTENTION: Final = (
 
 
 def _meanings() -> str:
-    rows = "".join(
-        f"<tr><td class='text'>{name}</td><td class='text'>{html.escape(text)}</td></tr>"
-        for name, text in MEASURED.items()
-    )
-    return f"<h2>What the figures mean</h2><table>{rows}</table>"
+    return f"<dl>{''.join(f'<dt>{name}</dt><dd>{html.escape(text)}</dd>' for name, text in MEASURED.items())}</dl>"

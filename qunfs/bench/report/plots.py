@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.bench.harness.document import fault_of
 from qunfs.bench.harness.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
 from qunfs.bench.report import paper
 from qunfs.bench.soak.plot import soak
@@ -51,9 +52,10 @@ def by_faults(label: str, records: Iterable[Figures], get: Getter, *, best: bool
         better = known is None or (one["ops_per_s"] > known["ops_per_s"] if best else one["clients"] < known["clients"])
         if better:
             chosen[one["b"]] = one
-    line = Line(label)
+    line = Line(label, projected=get is projected)
     for b, one in sorted(chosen.items()):
-        line.add(b, get(one), [value for run in one["runs"] if (value := get(run)) is not None])
+        spread = [value for run in one["runs"] if (value := get(run)) is not None]
+        line.add(b, get(one), spread, disturbed=one["disturbed"])
     return line
 
 
@@ -63,8 +65,16 @@ def _transport(one: Figures) -> str:
 
 
 def _conditions(one: Figures, among: Sequence[Figures]) -> str:
-    """The end of a label: a record's durability and transport, where the records of its plot differ in them."""
-    aspects: tuple[Callable[[Figures], str], ...] = (lambda other: f"durability {other['durability']}", _transport)
+    """The end of a label: a record's conditions, where the records of its plot differ in them."""
+    aspects: tuple[Callable[[Figures], str], ...] = (
+        lambda other: f"durability {other['durability']}",
+        _transport,
+        lambda other: f"{other.get('contents') or 'local'} contents",
+        lambda other: f"delay {other.get('delay_ms') or 0:g} ms",
+        lambda other: "your clusters" if other.get("cluster") else "one machine",
+        lambda other: "t=b" if other["t"] in (None, other["b"]) else f"t={other['t']}",
+        fault_of,
+    )
     return "".join(f", {aspect(one)}" for aspect in aspects if len(set(map(aspect, among))) > 1)
 
 
@@ -194,8 +204,8 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
 
 
 def postmark(records: Sequence[Figures]) -> "Figure | None":
-    """Table 4."""
-    series = _series(_of(records, "postmark"), _way)
+    """Table 4.  Direct calls are not PostMark."""
+    series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _way)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
     lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
     return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
@@ -205,6 +215,13 @@ def _way(one: Figures) -> str:
     if one["variant"] == "direct":
         return "straight at MetadataService"
     return _variant(one).replace("fuse, ", "fuse -o ", 1).replace("fuse", "through FUSE", 1)
+
+
+def direct_calls(records: Sequence[Figures]) -> "Figure | None":
+    """Transactions on files without a mount."""
+    series = _series([one for one in _of(records, "postmark") if one["variant"] == "direct"], _way)
+    lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
+    return lines_plot(lines, "Direct calls that create, change and remove files", FAULTS, "transactions/s")
 
 
 def real_work(records: Sequence[Figures]) -> "Figure | None":
@@ -317,6 +334,7 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "nfs": nfs,
     "nfs-server": nfs_server,
     "postmark": postmark,
+    "direct-calls": direct_calls,
     "work": real_work,
     "creates": creates,
     "contents": contents,
@@ -335,9 +353,9 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
 
 
 def plot(documents: Sequence[Figures], directory: Path) -> list[Path]:
-    """Draw what the documents have results for; the files that were written."""
+    """Draw what the documents have results for; the files that were written.  Levels have a plot of their own."""
     require_matplotlib()
-    records = [one for document in documents for one in document["results"]]
+    records = [one for document in documents if document["workload"] != "levels" for one in document["results"]]
     written: list[Path] = []
     for name, draw in ALL.items():
         made = draw(records)

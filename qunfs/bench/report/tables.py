@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from qunfs.bench.harness.document import Figures, read
+from qunfs.bench.harness.document import HEALTHY, Figures, fault_of, read
 from qunfs.bench.report import attack_table
 from qunfs.bench.workloads.counters.counter import peak
 
@@ -22,7 +22,7 @@ _WORKLOADS = ("counter", "pbft", "nfs", "postmark", "attack")
 
 def markdown(documents: Iterable[Figures]) -> str:
     """Counters, the baseline, and what a file system does, by the faults that are tolerated."""
-    records = [one for document in documents for one in document["results"] if "counters" not in one]
+    records = [one for document in documents for one in document["results"] if _is_plain(one)]
     counters = [one for one in records if one["workload"] == "counter" and one["operation"] == "increment"]
     baseline = [one for one in records if one["workload"] == "pbft"]
     tables = [
@@ -59,7 +59,7 @@ _FILES = (
 def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], clients: Sequence[int]) -> str:
     """Increments by Q/U and by the baseline, a column for each at every level, a row for each figure."""
     records = [one for document in documents for one in document["results"] if one["operation"] == "increment"]
-    records = [one for one in records if "counters" not in one]
+    records = [one for one in records if _is_plain(one)]
     columns = [
         (label, b, same)
         for b in faults
@@ -71,6 +71,10 @@ def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], cli
         for what, cell in (("p50, us", _latency), *_COSTS) if count == 1 else (("operations/s", _rate), *_COSTS):
             rows.append((f"{count} loop{'s' * (count > 1)}: {what}", *(_at(same, count, cell) for *_, same in columns)))
     return _table(("", *(f"{label} f={b}" for label, b, _ in columns)), rows if columns else ())
+
+
+def _is_plain(one: Figures) -> bool:
+    return "counters" not in one and fault_of(one) == HEALTHY
 
 
 def _at(same: Sequence[Figures], clients: int, cell: Callable[[Figures], str]) -> str:

@@ -1,27 +1,52 @@
 """``qunfs bench compare``: the whole comparison of fault levels, with a report."""
 
+import contextlib
+import time
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.cli.bench.options import FAULTS_MAX, FaultsOption, Numbers, PlaceOption
-from qunfs.cli.bench.output import Figures, View, field, make_directory, number, table_of
-from qunfs.cli.bench.report import write
-from qunfs.cli.options import Durability, DurabilityOption
-from qunfs.cli.output import console, say
+from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of, faulty_of
+from qunfs.cli.bench.options import (
+    FAULTS_MAX,
+    ClientOption,
+    FaultsOption,
+    Numbers,
+    PlaceOption,
+    given_of,
+    refuse_beside_cluster,
+)
+from qunfs.cli.bench.output import Figures, View, make_directory, sink
+from qunfs.cli.bench.report import print_levels, write
+from qunfs.cli.init import Contents
+from qunfs.cli.options import Durability
+from qunfs.cli.output import say
+from qunfs.compat.old_names import attributes_of
+
+if TYPE_CHECKING:
+    from qunfs.bench.system import System
+
+__getattr__ = attributes_of(__name__)
 
 OUT: Final = Path("bench-results")
 ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
+ALL_FAULTS: Final = "healthy,dead,lying"
+_NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
 
 
 def compare(
+    context: typer.Context,
     faults: FaultsOption = ALL_LEVELS,
     quick: Annotated[
-        bool, typer.Option("--quick", help="A few minutes instead of an hour: short runs, small numbers.")
+        bool, typer.Option("--quick", help="A minute for each level instead of fifteen: short runs, small numbers.")
     ] = False,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: Annotated[
+        Durability, typer.Option(help="Of the replicas in the paper's benchmarks; the table is always with fsync.")
+    ] = Durability.ASYNC,
     out: Annotated[Path, typer.Option("--out", metavar="DIR", help="Where results, plots and the report go.")] = OUT,
     place: PlaceOption = None,
     json_to: Annotated[
@@ -31,52 +56,119 @@ def compare(
     plot_to: Annotated[
         Path | None, typer.Option("--plot", metavar="DIR", help="Where the plots go, if not there too.")
     ] = None,
+    faulty: FaultyOption = None,
+    under: UnderOption = ALL_FAULTS,
+    contents: Annotated[Contents, typer.Option(help="Where files' bytes are kept.")] = Contents.LOCAL,
+    cluster: Annotated[
+        list[Path] | None,
+        typer.Option("--cluster", metavar="DIR", help="Measure this running cluster, without faults; may be repeated."),
+    ] = None,
+    client: ClientOption = None,
 ) -> None:
-    """Compare fault levels.
+    """Find out what fault levels cost.
 
-    At each level of faults it measures counters, NFS procedures, PostMark's actions and contention, and the
-    agreement-based baseline (PBFT) on the same counters.  It leaves a JSON file for each workload, plots (PNG and SVG)
-    and report.html in a directory, and prints a table.
+    The levels take turns at PostMark on a mount and at counters: healthy, with dead servers and with liars.  Clusters
+    and mounts have their default settings.  It prints a table, and leaves report.html, plots and JSON files in a
+    directory.  Unless -t, --contents or --cluster is given, the paper's other benchmarks follow, with PBFT beside them.
 
     \b
     Example:
-      qunfs bench compare --faults 0-5 --quick
-      qunfs bench compare --faults 0-5 --out results
+      qunfs bench compare --faults 0-3 --quick
+      qunfs bench compare --faults 1,2 -t 2 --contents replicated --out results
+      qunfs bench compare --cluster small --cluster large --quick
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
-    from qunfs.bench.harness.document import document, save
+    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.drawing import require_matplotlib
-    from qunfs.bench.report.html_page import page
-    from qunfs.bench.report.plots import plot
-    from qunfs.bench.system import interruptible
-    from qunfs.cli.bench.output import sink
+    from qunfs.bench.harness.existing import existing_system
+    from qunfs.bench.levels.turns import why_no_postmark
+    from qunfs.bench.system import interruptible, temporary_replicas
 
+    refuse_beside_cluster(context)
+    unlike_the_paper = given_of(context, _NOT_IN_THE_PAPER)
+    if unlike_the_paper and given_of(context, ["durability"]):
+        raise typer.BadParameter(f"{unlike_the_paper[0]} leaves out the paper's benchmarks: leave out --durability")
+    names = faults_of(faults, faulty, under)
     require_matplotlib()
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, View() as view:
-        tell = Progress(view.step, view.progress, lambda one: view.done(in_a_line(one)))
-        comparison = Comparison(QUICK if quick else FULL, durability.value, place, tell)
-        documents: list[dict[str, Any]] = []
-        for b in faults:
-            comparison.level(b)
-            documents = [
-                document(workload, records, quick=quick, left_out=comparison.left_out)
-                for workload, records in comparison.records.items()
-            ]
-            for made in documents:  # at each level: what is measured stays, whatever comes
-                save(made, out / f"{made['workload']}.json")
-        view.step("drawing")
-        paths = plot(documents, plot_to or out)
-        write(out / "report.html", page(documents, paths))
-        view.clear()
-        names = ", ".join(f"{made['workload']}.json" for made in documents)
-        say(f"written: {names} and {len(paths)} files with plots in {plot_to or out}")
-        every = [one for records in comparison.records.values() for one in records]
-        target.only_json(document("compare", every, quick=quick))
+        if lack := why_no_postmark():
+            say(f"PostMark is left out: {lack}")
+        systems = [existing_system(one, client, place, view.step, to_mount=not lack) for one in cluster or ()] or [
+            temporary_replicas(b, "sync", place, view.of(b), contents=contents.value, t=t)
+            for b in faults
+            for t in faulty_of(b, faulty)
+        ]
+        levels = _levels(systems, names, quick, lack, out, view)
+        others = [] if unlike_the_paper else _of_the_paper(faults, quick, lack, durability, place, out, view)
+        _present([levels, *others], out, plot_to or out, view)
+        every = [one for made in others or [levels] for one in made["results"]]
+        target.only_json(document("compare", every, quick=quick, without_postmark=lack, levels=levels["results"]))
         if target.wants_table:
-            _print(comparison.records, faults)
+            print_levels([levels])
+
+
+def _levels(
+    systems: "Sequence[contextlib.AbstractContextManager[System]]",
+    faults: list[str],
+    quick: bool,
+    lack: str | None,
+    out: Path,
+    view: View,
+) -> dict[str, Any]:
+    """The document for the table, which is saved after each round."""
+    from qunfs.bench.harness.document import document, save
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.levels import turns
+    from qunfs.bench.levels.faults import Faults
+
+    plan = turns.QUICK if quick else turns.FULL
+    until = time.monotonic() + plan.seconds_per_level * len(systems)
+    trials = turns.trials_of(plan, view.progress, with_postmark=not lack)
+    with contextlib.ExitStack() as stack:
+        levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
+        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until):
+            made = document("levels", records, quick=quick, without_postmark=lack)
+            save(made, out / "levels.json")
+    return made
+
+
+def _of_the_paper(
+    faults: Numbers, quick: bool, lack: str | None, durability: Durability, place: Path | None, out: Path, view: View
+) -> list[dict[str, Any]]:
+    """A document for each workload, which is saved after each level."""
+    from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
+    from qunfs.bench.harness.document import document, save
+
+    plan = QUICK if quick else FULL
+    tell = Progress(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
+    comparison = Comparison(replace(plan, through_fuse=None) if lack else plan, durability.value, place, tell)
+    documents = []
+    for b in faults:
+        comparison.level(b)
+        documents = [
+            document(workload, records, quick=quick, left_out=comparison.left_out)
+            for workload, records in comparison.records.items()
+        ]
+        for made in documents:
+            save(made, out / f"{made['workload']}.json")
+    return documents
+
+
+def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
+    from qunfs.bench.report import level_plot
+    from qunfs.bench.report.html_page import page
+    from qunfs.bench.report.levels import markdown
+    from qunfs.bench.report.plots import plot
+
+    view.step("drawing")
+    paths = plot(documents, plots_in)
+    level_plot.draw(documents, plots_in / "levels")
+    text = page(documents, paths)
+    view.clear()
+    write(out / "levels.md", markdown(documents) + "\n")
+    write(out / "report.html", text)
 
 
 def in_a_line(one: Figures) -> str:
@@ -85,49 +177,3 @@ def in_a_line(one: Figures) -> str:
     p50 = one["latency_us"].get("p50") or one["latency_us"]["mean"]
     mark = "*" if one["disturbed"] else ""
     return f"{what}: {one['ops_per_s']:,.0f}{mark} operations/s, {p50:,.0f} us"
-
-
-def _print(records: dict[str, list[dict[str, Any]]], faults: Numbers) -> None:
-    from qunfs.bench.comparing import lost, rows
-    from qunfs.bench.report import paper
-
-    out = console()
-    levels = rows(records, faults)
-    out.print(table_of(levels, COUNTERS))
-    out.print(table_of(levels, SERVICE))
-    if any(one["disturbed"] for some in records.values() for one in some):
-        out.print("others used more than 5 % of the processors in some runs; foreign_cpu in the JSON says in which")
-    out.print(
-        "projected: not measured; what servers would do with a machine each, from the busiest one's CPU per request"
-    )
-    for workload, name, of_paper in (("counter", "Q/U", "Q/U"), ("pbft", "PBFT", "BFT")):
-        share = lost(records.get(workload, []), 1, 5)
-        if share is not None:
-            change = f"{share:.0%} of" if share >= 0 else f"nothing, but {-share:.0%} gained, of"
-            out.print(
-                f"{name}: lost from b=1 to b=5 is {change} the projected capacity at one client "
-                f"(paper, measured: {paper.LOST[of_paper]:.0%})"
-            )
-
-
-COUNTERS: Final = (
-    ("b", field("b", digits=0)),
-    ("increment p50 us", field("increment_few", "latency_us", "p50", digits=0)),
-    ("peak/s", field("increment_peak", "ops_per_s", digits=0)),
-    ("server us", field("increment_peak", "server_cpu_us_per_request", "max")),
-    ("KB", lambda row: number(row["increment_few"]["wire_bytes_per_op"] / 1000, 1) if "increment_few" in row else "-"),
-    ("projected/s", field("increment_peak", "projected_ops_per_s", digits=0)),
-    ("PBFT p50 us", field("pbft_few", "latency_us", "p50", digits=0)),
-    ("peak/s", field("pbft_peak", "ops_per_s", digits=0)),
-    ("projected/s", field("pbft_peak", "projected_ops_per_s", digits=0)),
-)
-SERVICE: Final = (
-    ("b", field("b", digits=0)),
-    ("fetch p50 us", field("fetch_few", "latency_us", "p50", digits=0)),
-    ("peak/s", field("fetch_peak", "ops_per_s", digits=0)),
-    ("getattr us", field("getattr", "latency_us", "p50", digits=0)),
-    ("create", field("create", "latency_us", "p50", digits=0)),
-    ("rename", field("rename", "latency_us", "p50", digits=0)),
-    ("PostMark direct/s", field("postmark_direct", "ops_per_s", digits=0)),
-    ("FUSE/s", field("postmark_fuse", "ops_per_s", digits=0)),
-)

@@ -1,10 +1,12 @@
 """``qunfs bench counter``: closed loops on counters (paper, Figures 4 and 5)."""
 
 from contextlib import nullcontext
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.bench.levels import FaultyOption, UnderOption, fault_columns, faults_of, faulty_of
 from qunfs.cli.bench.options import (
     ONE_FAULT,
     ONE_TO_PEAK,
@@ -61,6 +63,8 @@ def counter(
     ] = False,
     cluster: ClusterOption = None,
     client: ClientOption = None,
+    faulty: FaultyOption = None,
+    under: UnderOption = None,
 ) -> None:
     """Increment counters as fast as it goes.
 
@@ -76,6 +80,7 @@ def counter(
       qunfs bench counter --faults 1 --clients 1 --seconds 5 --json -
       qunfs bench counter --faults 1-5 --clients 64 --processes 1 --counters 8 --pbft
       qunfs bench counter --details --faults 1,3,5 --json details.json
+      qunfs bench counter --faults 1 -t 1,2 --under healthy,dead,lying
       qunfs bench counter --cluster c
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
@@ -91,6 +96,9 @@ def counter(
         raise typer.BadParameter("--details is about increments: leave out --operation")
     if details and (counters or pbft):
         raise typer.BadParameter("--details has variants of its own: leave out --counters and --pbft")
+    if (details or pbft) and (faulty or under):
+        raise typer.BadParameter("--details and --pbft compare healthy servers with t=b: leave out -t and --under")
+    struck = faults_of(faults, faulty, under)
     if pbft and 0 in faults:
         raise typer.BadParameter("PBFT needs a fault to tolerate: give --faults from 1")
     if counters > max(clients):
@@ -113,11 +121,16 @@ def counter(
                     view.progress,
                     lambda one: view.done(f"{one['variant']}: {tell_of(one)}"),
                 )
+            elif faulty or under:
+                for t in faulty_of(b, faulty):
+                    records += _under(b, t, struck or ["healthy"], loads, durability, timing, place, view)
             else:
                 records += _level(b, loads, pbft, durability, timing, place, view, cluster, client)
         columns: tuple[Column, ...] = (COLUMNS[0], ("variant", field("variant")), *COLUMNS[1:]) if details else COLUMNS
         if pbft:
             columns = BESIDE_PBFT
+        if faulty or under:
+            columns = (*_UNDER_FAULTS, *fault_columns(records))
         out.finish(document("details" if details else "counter", records), columns, view, plot_to)
 
 
@@ -160,6 +173,34 @@ def _level(
     return [one for records in turns for one in records]
 
 
+def _under(
+    b: int,
+    t: int,
+    faults: list[str],
+    loads: "list[Load]",
+    durability: Durability,
+    timing: "Timing",
+    place: PlaceOption,
+    view: "View",
+) -> list[dict[str, Any]]:
+    """The records of one level, whose faults take turns."""
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.levels import trials, turns
+    from qunfs.bench.levels.faults import Faults
+    from qunfs.bench.system import temporary_replicas
+
+    named: dict[str, turns.Trial] = {
+        f"{load.clients} at once": partial(trials.counters, load=load, timing=timing, tell=view.progress)
+        for load in loads
+    }
+    with (
+        temporary_replicas(b, durability.value, place, view.of(b), clients=16, t=t) as system,
+        observed(system) as servers,
+    ):
+        *_, records = turns.rounds([Faults(system, servers)], faults, named, timing, view.step)
+    return records
+
+
 def _protocol(one: Figures) -> str:
     return "PBFT" if one["workload"] == "pbft" else "Q/U"
 
@@ -171,6 +212,10 @@ COLUMNS: Final = (
     *COMMON,
     ("range", spread),
     ("", lambda one: "peak" if one.get("peak") else ""),
+)
+_UNDER_FAULTS: Final = (
+    *((name, field(name, digits=0)) for name in ("b", "t", "n", "fault", "clients")),
+    *(column for column in COLUMNS if column[0] in ("ops/s", "range", "p50 us", "trips/op")),
 )
 BESIDE_PBFT: Final = (
     ("", _protocol),

@@ -75,7 +75,7 @@ def given_of(context: typer.Context, names: Sequence[str]) -> list[str]:
 def refuse_beside_cluster(context: typer.Context, names: Sequence[str] = ()) -> None:
     """With --cluster, what describes a temporary one is a mistake, as are ``names``.  Raises typer.BadParameter."""
     if given_of(context, ["cluster"]):
-        for flag in given_of(context, ["faults", "durability", "contents", "delay", *names]):
+        for flag in given_of(context, ["faults", "durability", "contents", "delay", "faulty", "under", *names]):
             raise typer.BadParameter(f"--cluster measures that cluster as it is: leave out {flag}")
     elif given_of(context, ["client"]):
         raise typer.BadParameter("--client names a client of --cluster: give that too")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.cli.bench.levels import fault_columns, faulty_of
 from qunfs.cli.bench.output import Column, Figures, View, field
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability
@@ -20,7 +21,12 @@ if TYPE_CHECKING:
 
 DELAY_MS_MAX: Final = 1000
 OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))
-_LIKES: Final = {"async": OF_ASYNC[0], "local": "of local contents", "least_delay": "of least delay"}
+_LIKES: Final = {
+    "async": OF_ASYNC[0],
+    "local": "of local contents",
+    "least_delay": "of least delay",
+    "healthy": "of healthy",
+}
 _TAKEN: Final = (*_LIKES, "passthrough", "directory", "fuse", "direct", "this")
 """Names that variants and shares have already."""
 
@@ -54,6 +60,10 @@ class Clusters:
     existing: Path | None
     client: str | None
     place: Path | None
+    faulty: Sequence[int] | None = None
+    """Values of t, each with a cluster of its own."""
+    faults: Sequence[str] = ()
+    """What each mount is measured under."""
 
     def __post_init__(self) -> None:
         if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
@@ -67,19 +77,28 @@ class Clusters:
         if self.existing is not None:
             return [existing_system(self.existing, self.client, self.place, view.step)]
         each = product(
-            self.durabilities or [Durability.ASYNC], self.contents or [Contents.LOCAL], self.delays_ms or [0]
+            self.durabilities or [Durability.ASYNC],
+            self.contents or [Contents.LOCAL],
+            self.delays_ms or [0],
+            faulty_of(b, self.faulty),
         )
         return [
-            temporary_replicas(b, durability.value, self.place, view.of(b), contents=contents.value, delay_ms=delay)
-            for durability, contents, delay in dict.fromkeys(each)
+            temporary_replicas(
+                b, durability.value, self.place, view.of(b), contents=contents.value, t=t, delay_ms=delay
+            )
+            for durability, contents, delay, t in dict.fromkeys(each)
         ]
 
 
 @contextlib.contextmanager
-def mounts(clusters: Clusters, b: int, variants: Mapping[str, str], view: View) -> "Iterator[list[Place]]":
+def mounts(
+    clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
+) -> "Iterator[list[Place]]":
     """Each cluster with each variant's options, for the block.  Raises LocalError."""
     from qunfs.bench.harness.places import mounts_of
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.levels.faults import Faults
+    from qunfs.bench.levels.places import under
     from qunfs.daemons.mount_options import parse_options, typed_options
     from qunfs.host.fuse_checks import require_fuse
 
@@ -89,7 +108,11 @@ def mounts(clusters: Clusters, b: int, variants: Mapping[str, str], view: View) 
     with contextlib.ExitStack() as stack:
         places = []
         for system in map(stack.enter_context, clusters.systems(b, view)):
-            places += mounts_of(system, stack.enter_context(observed(system)), variants)
+            servers = stack.enter_context(observed(system))
+            if clusters.faults:
+                places += under(Faults(system, servers), clusters.faults, variants, with_waits=with_waits)
+            else:
+                places += mounts_of(system, servers, variants)
         yield places
 
 
@@ -116,10 +139,10 @@ def rivals(directories: Mapping[str, Path]) -> "Iterator[list[Place]]":
 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
-    """One for each rival, and for each thing in which clusters differ."""
+    """One for each rival, and for each thing in which clusters differ; then what faults did."""
     titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _LIKES
     return [
         (title, field(f"share_of_{name}", digits=2))
         for name, title in titles.items()
         if any(f"share_of_{name}" in one for one in records)
-    ]
+    ] + fault_columns(records)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from qunfs.cli.bench import places
+from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of
 from qunfs.cli.bench.options import (
     ONE_FAULT,
     AlsoOption,
@@ -33,7 +34,18 @@ if TYPE_CHECKING:
 FILES: Final = 5000
 TRANSACTIONS: Final = 20000
 TIMEOUT_S: Final = 1.0
-ONLY_WITH_A_MOUNT: Final = ("floor", "timeout", "nocto", "also", "contents", "delay", "rival", "cluster")
+ONLY_WITH_A_MOUNT: Final = (
+    "floor",
+    "timeout",
+    "nocto",
+    "also",
+    "contents",
+    "delay",
+    "rival",
+    "cluster",
+    "faulty",
+    "under",
+)
 ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUNT, "place", "plot_to")
 
 
@@ -71,6 +83,8 @@ def postmark(
     rival: places.RivalOption = None,
     cluster: ClusterOption = None,
     client: ClientOption = None,
+    faulty: FaultyOption = None,
+    under: UnderOption = None,
 ) -> None:
     """Run PostMark.
 
@@ -83,13 +97,16 @@ def postmark(
       qunfs bench postmark --faults 1 --floor --timeout 60
       qunfs bench postmark --faults 0-5 --direct --json direct.json --plot plots
       qunfs bench postmark --directory /tmp
+      qunfs bench postmark --faults 1,2 --under healthy,dead,lying --files 500 --transactions 2000
       qunfs bench postmark --cluster c --rival nfs=/mnt/nfs --files 500 --transactions 2000
 
     Exit codes: 0 measured and the counts are right, 1 failed or counts are wrong, 2 wrong usage, 130 interrupted.
     """
     _refuse_contradictions(context, plain, direct)
     refuse_beside_cluster(context)
-    clusters, others = places.Clusters([durability], contents, delay, cluster, client, place), places.rivals_of(rival)
+    struck = faults_of(faults, faulty, under)
+    clusters = places.Clusters([durability], contents, delay, cluster, client, place, faulty, struck)
+    others = places.rivals_of(rival)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
     from qunfs.bench.harness.document import document
@@ -107,7 +124,8 @@ def postmark(
                 else:
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
-        out.finish(document("postmark", records), (*COLUMNS, *places.share_columns(records)), view, plot_to)
+        columns = [column for column in COLUMNS if not under or column[0] in ("where", "n", "transactions/s")]
+        out.finish(document("postmark", records), (*columns, *places.share_columns(records)), view, plot_to)
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:

@@ -1,28 +1,35 @@
 """``qunfs bench report``: one page from results."""
 
+import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from qunfs.cli.output import say
+from qunfs.cli.bench.output import Figures
+from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
 
 
 def report(
     directory: Annotated[Path, typer.Argument(metavar="DIR", help="Where the JSON files of other benchmarks are.")],
+    more: Annotated[
+        list[Path] | None, typer.Argument(metavar="[DIR]...", help="Further results, such as other clusters'.")
+    ] = None,
     out: Annotated[
         Path | None, typer.Option("--out", metavar="FILE", help="The page; DIR/report.html by default.")
     ] = None,
 ) -> None:
     """Make one HTML page from results.
 
-    It reads every result of "qunfs bench" in the directory (*.json) and makes a page with tables and plots that needs
-    no other file.
+    It reads every result of "qunfs bench" in the directories (*.json), makes a page that needs no other file, and
+    prints its table of fault levels.  A file that cannot be read is named, here and on the page.
 
     \b
     Example:
       qunfs bench report results
+      qunfs bench report small-cluster large-cluster --out both.html
 
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
@@ -30,8 +37,40 @@ def report(
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
+    damaged: list[str] = []
+
+    def on_damage(why: str) -> None:
+        damaged.append(why)
+        say(f"left out: {why}")
+
     with interruptible():  # plots are drawn in a temporary directory
-        write(directory / "report.html" if out is None else out, page_of(read_all(directory)))
+        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage)]
+        write(directory / "report.html" if out is None else out, page_of(documents, damaged))
+    if out is None or not out.exists() or out.is_file():  # not into a page that goes to standard output
+        print_levels(documents)
+
+
+def print_levels(documents: Sequence[Figures]) -> None:
+    """The top of the page."""
+    from rich.box import SIMPLE_HEAD
+    from rich.table import Table
+    from rich.text import Text
+
+    from qunfs.bench.report import answers, levels
+
+    out = console()
+    for table in levels.tables(documents):
+        shown = Table(box=SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
+        head, *rows = levels.rows(table)
+        is_narrow = out.width < sum(2 + max(map(len, column)) for column in zip(head, *rows, strict=True))
+        if is_narrow:  # without the figures behind the shares
+            rows = [[*row[:4], *(re.sub(r" \(.*?(\*?)\)", r"\1", cell) for cell in row[4:])] for row in rows]
+        for place, name in enumerate(head):
+            shown.add_column(name, justify="left" if place < 4 else "right", no_wrap=place > 2, overflow="fold")
+        for row in rows:
+            shown.add_row(*map(Text, row))
+        for part in ("", shown, "", *table.legend(), "", *answers.sentences(table)):
+            out.print(part, markup=False)
 
 
 def write(path: Path, text: str) -> None:

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from qunfs.cli.bench import places
+from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of
 from qunfs.cli.bench.options import (
     FILES_MAX,
     ONE_FAULT,
@@ -53,6 +54,8 @@ def work(
     rival: places.RivalOption = None,
     cluster: ClusterOption = None,
     client: ClientOption = None,
+    faulty: FaultyOption = None,
+    under: UnderOption = None,
 ) -> None:
     """Run everyday programs on a tree of files.
 
@@ -85,7 +88,9 @@ def work(
     if "postmark" not in names and (flags := given_of(context, ["files", "transactions"])):
         raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
     refuse_beside_cluster(context)
-    clusters, others = places.Clusters(durability, contents, delay, cluster, client, place), places.rivals_of(rival)
+    struck = faults_of(faults, faulty, under)
+    clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, struck)
+    others = places.rivals_of(rival)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
@@ -94,7 +99,7 @@ def work(
             job = Job(scratch / "source", names, entries, seed, (files, transactions))
             beside = yardsticks(scratch, timeout) + rivals
             for b in faults:
-                with places.mounts(clusters, b, variants, view) as ours:
+                with places.mounts(clusters, b, variants, view, with_waits=True) as ours:
                     records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
         rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
@@ -106,7 +111,8 @@ def _rows(one: Figures) -> list[Figures]:
     parts = [{**part, "disturbed": one["disturbed"]} for part in one["parts"]]
     warm, cold = [part for part in parts if not part["cold"]], [part for part in parts if part["cold"]]
     mean = {**one, "operation": "geometric mean", "seconds": one["entries"] / one["ops_per_s"]}
-    return [*warm, {**mean, "round_trips_per_op": None}, *cold] if len(warm) > 1 else [*warm, *cold]
+    is_shown = len(warm) > 1 or "fault" in one  # what a fault did is told of the whole
+    return [*warm, {**mean, "round_trips_per_op": None}, *cold] if is_shown else [*warm, *cold]
 
 
 COLUMNS: Final = (

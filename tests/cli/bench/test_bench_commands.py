@@ -240,11 +240,13 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import comparing
     from qunfs.bench.harness.runs import Timing
+    from qunfs.bench.levels import turns
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)
     plan = comparing.Plan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
     monkeypatch.setattr(comparing, "QUICK", plan)
+    monkeypatch.setattr(turns, "QUICK", turns.Plan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,)))
     out = tmp_path / "out"
     words = ["bench", "compare", "--faults", "0,1", "--quick", "--out", str(out), "--in", str(place)]
     monkeypatch.setattr(sys, "argv", ["qunfs", *words])
@@ -255,12 +257,18 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     assert {f"{one}.json" for one in ("counter", "pbft", "nfs", "postmark", "contention")} <= written
     assert {"throughput.png", "capacity.svg", "contention.png", "nfs.png", "report.html"} <= written
     text = (out / "report.html").read_text()
-    assert text.count("data:image/svg+xml") == len([name for name in written if name.endswith(".svg")])
+    assert {"levels.png", "levels.md"} <= written
+    assert "postmark.png" not in written  # there were only direct calls
+    assert "1 lying" in text.partition("<details")[0]
+    levels = json.loads((out / "levels.json").read_text())["results"]
+    assert [
+        (one["b"], one["fault"], one["variant"], one["durability"]) for one in levels if one["workload"] == "postmark"
+    ] == [(b, fault, "fuse", "sync") for b, fault in ((0, "healthy"), (1, "healthy"), (1, "lying"), (1, "dead"))]
     assert 'src="http' not in text
     assert [one["b"] for one in json.loads((out / "pbft.json").read_text())["results"]] == [1, 1]
     (out / "report.html").unlink()
     assert bench("report", out).returncode == 0
-    assert (out / "report.html").exists()
+    assert (out / "report.html").read_text().partition("<details")[0] == text.partition("<details")[0]
 
 
 def test_report_needs_results(tmp_path: Path) -> None:

@@ -3,14 +3,15 @@
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from itertools import chain
 from typing import Final
 
 import msgpack
 
 from qunfs.bench.harness.clients import Together, client_processes
-from qunfs.bench.harness.document import Figures, record
+from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.replicas import Replicas, configuration
-from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of, repeated
+from qunfs.bench.harness.runs import Servers, Strike, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task, fetch_of
 from qunfs.bench.workloads.counters.scratch import scratch_counters
@@ -66,9 +67,12 @@ def checked(
     servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
 ) -> Figures:
     """The figures of a run.  Raises LocalError unless shared counters grew by the increments that were acknowledged."""
-    if not load.shared:
-        return run()[0]
+    return _verified(servers, load, counters, run) | {"counters": load.counter_count} if load.shared else run()[0]
 
+
+def _verified(
+    servers: Servers, load: Load, counters: Sequence[int], run: Callable[[], tuple[Figures, Together]]
+) -> Figures:
     def total() -> int:
         assert isinstance(servers, Replicas), "only those can be asked for values"
         return sum(int(msgpack.unpackb(servers.query(fetch_of(counter)).value)) for counter in set(counters))
@@ -78,7 +82,7 @@ def checked(
     grown, expected = total() - before, ended.done if load.operation == "increment" else 0
     if grown != expected:
         raise LocalError(f"the counters grew by {grown} after {expected} increments")
-    return {**figures, "counters": load.counter_count}
+    return figures
 
 
 def tasks_of(system: System, load: Load) -> list[Task]:
@@ -107,11 +111,18 @@ def placed(system: System, servers: Servers, load: Load) -> Iterator[Load]:
 
 
 def measure(
-    system: System, servers: Servers, load: Load, timing: Timing, tell: Tell, tasks: Sequence[Figures] = ()
+    system: System,
+    servers: Servers,
+    load: Load,
+    timing: Timing,
+    tell: Tell,
+    tasks: Sequence[Figures] = (),
+    strike: Strike | None = None,
 ) -> Figures:
     """The record of one load on a system that runs; ``tell`` is told how far it is.
 
-    ``tasks``: what the client processes are told, where the load's module is not the counters'.
+    ``tasks``: what the client processes are told, where the load's module is not the counters'.  With
+    ``strike`` the counters' values are always checked.
     """
     what = f"b={system.cluster.b}, {load.clients} {'client' if load.clients == 1 else 'clients'}, {load.operation}"
     tell(f"{what}: starting")
@@ -122,7 +133,12 @@ def measure(
 
         def once(number: int) -> Figures:
             on_progress = progress_of(f"{what}, run {number} of {timing.repeat}", timing, tell)
-            return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
+            if strike is None:
+                return checked(servers, load, counters, lambda: loops(servers, clients, timing, on_progress))
+            check = checked if load.shared else _verified
+            return check(
+                servers, load, counters, lambda: _stalled(*loops(servers, clients, timing, on_progress, (), strike))
+            )
 
         runs = repeated(once, timing.repeat, timing.attempts, tell)
     made = configuration(
@@ -130,6 +146,12 @@ def measure(
         clients=load.clients, processes=load.process_count,
     )  # fmt: skip
     return record(made, runs)
+
+
+def _stalled(figures: Figures, ended: Together) -> tuple[Figures, Together]:
+    """An operation that was still waiting at the end counts too."""
+    longest_ns = max(chain(ended.latencies_ns, *ended.overdue_ns), default=0)
+    return figures | {"stall_ms": significant(longest_ns / 1e6)}, ended
 
 
 def peak(records: Sequence[Figures]) -> Figures:

@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
+from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.processor import cpu_s, rss_bytes
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import Look, Servers, Tell, Window, look, repeated
+from qunfs.bench.harness.runs import Look, Servers, Strike, Tell, Window, look, repeated
 from qunfs.bench.system import System
-from qunfs.bench.workloads.postmark import postmark, postmark_trace
+from qunfs.bench.workloads.postmark import pace, postmark, postmark_trace
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
 from qunfs.host.processes import arguments_of
 from qunfs.protocol.model.errors import LocalError
@@ -27,8 +28,9 @@ Watch = Callable[[Progress], object]
 class _Meter:
     """Looks at servers and machine when the transactions begin and when they end."""
 
-    def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch) -> None:
+    def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: Strike) -> None:
         self._servers, self._clients, self._watch = servers, clients, watch
+        self._strike, self.transactions = strike, contextlib.ExitStack()
         self._looks: list[Look] = []
         self._cpu_s: list[float] = []
 
@@ -39,11 +41,14 @@ class _Meter:
         self._watch(progress)
 
     def _look(self) -> None:
+        self.transactions.close()
         told = self._servers.ask()
         self._looks.append(look(self._servers.pids(), told, [*self._clients, *_postmarks()]))
         self._cpu_s.append(sum(map(cpu_s, self._clients)))
+        if len(self._looks) == 1:
+            self.transactions.enter_context(self._strike())
 
-    def figures(self, result: Result) -> Figures:
+    def figures(self, result: Result, latencies_ns: Sequence[int]) -> Figures:
         """Those of the transactions."""
         while len(self._looks) < 2:
             self._look()
@@ -54,7 +59,10 @@ class _Meter:
         counters = traffic(before, after, self._servers.q)
         window = Window(self._servers.n, self._servers.q, before)
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
-        latency = {**dict.fromkeys(NOT_SEEN), "mean": per(seconds * 1e6, done)}
+        latency = {
+            **(summary(latencies_ns) if latencies_ns else dict.fromkeys(NOT_SEEN)),
+            "mean": per(seconds * 1e6, done),
+        }
         return {**figures, "latency_us": latency, **NOT_COUNTED}
 
 
@@ -76,6 +84,7 @@ def measure(
     servers: Servers | None = None,
     clients: Callable[[], Sequence[int]] = tuple,
     judge: Callable[[Figures], Figures] = dict,
+    strike: Strike = contextlib.nullcontext,
 ) -> Figures:
     """The record of PostMark in a directory; ``clients`` are the processes that serve it.
 
@@ -86,10 +95,12 @@ def measure(
 
     def once(_number: int) -> Figures:
         os.sync()  # or what others wrote before goes to the disk meanwhile
-        meter = _Meter(servers or NoServers(), clients(), watch)
-        result = postmark.run(directory, scratch, files, transactions, meter)
+        meter = _Meter(servers or NoServers(), clients(), watch, strike)
+        paced = pace.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
+        with meter.transactions, paced as times:
+            result = postmark.run(directory, scratch, files, transactions, meter)
         check(result, expected)
-        return judge({**meter.figures(result), **as_fields(result)})
+        return judge({**meter.figures(result, pace.latencies_ns(times, files, transactions)), **as_fields(result)})
 
     runs = repeated(once, repeat, attempts, tell)
     one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)

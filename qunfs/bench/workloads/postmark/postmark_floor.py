@@ -11,7 +11,7 @@ from typing import Any, Final
 from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.places import Place, judged, name_of, set_shares
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.runs import Strike, Tell, undisturbed
 from qunfs.bench.workloads.postmark import mounted
 
 NOCTO: Final = "fuse, nocto"
@@ -23,12 +23,16 @@ def in_turns(places: Sequence[Place], scratch: Path, repeat: int, step: Tell, **
     Raises LocalError when PostMark met errors or counted wrong, or something cannot be mounted.
     """
 
-    def turn(place: Place, _round: int) -> list[Figures]:
-        made, each = place.configuration, {**given, "repeat": 1, "judge": partial(judged, place)}
+    def once(place: Place, strike: Strike) -> Figures:
+        made = place.configuration
+        each = {**given, "repeat": 1, "attempts": 1, "judge": partial(judged, place), "strike": strike}
         with place.mounted() as serving:
             if made["b"] is None:
-                return [{**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}]
-            return [mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)]
+                return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
+            return mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)
+
+    def turn(place: Place, _round: int) -> list[Figures]:
+        return [undisturbed(partial(place.trial, partial(once, place)), given["attempts"], given["tell"])]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         runs = [one["runs"][0] for one in records]

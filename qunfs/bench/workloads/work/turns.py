@@ -32,7 +32,7 @@ from qunfs.bench.harness.places import set_shares as set_shares
 from qunfs.bench.harness.places import yardsticks as yardsticks
 from qunfs.bench.harness.processor import cpu_s, rss_bytes
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import Servers, Tell, Window, combined, look, undisturbed
+from qunfs.bench.harness.runs import Servers, Strike, Tell, Window, combined, look, undisturbed
 from qunfs.bench.workloads.work.steps import Job, Step
 
 _WHAT: Final = {"workload": "work", "operation": "all steps"}
@@ -42,9 +42,12 @@ _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS)
 def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
     """A record for each place, with a part for each step.  Raises LocalError when a step fails or does wrong."""
 
+    def once(place: Place, strike: Strike) -> Figures:
+        run = _all_steps(job, place, tell, strike)
+        return record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
+
     def turn(place: Place, _round: int) -> list[Figures]:
-        run = undisturbed(partial(_all_steps, job, place, tell), attempts, tell)
-        return [record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)]
+        return [undisturbed(partial(place.trial, partial(once, place)), attempts, tell)]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         set_shares([place.configuration for place in places], [one["runs"][0] for one in records])
@@ -54,7 +57,7 @@ def in_turns(job: Job, places: Sequence[Place], repeat: int, attempts: int, step
     return [{**one, "parts": medians_of_parts([run["parts"] for run in one["runs"]])} for one in records]
 
 
-def _all_steps(job: Job, place: Place, tell: Tell) -> Figures:
+def _all_steps(job: Job, place: Place, tell: Tell, strike: Strike) -> Figures:
     top, what = place.root / "work", name_of(place.configuration)
     parts = []
 
@@ -67,7 +70,7 @@ def _all_steps(job: Job, place: Place, tell: Tell) -> Figures:
             for step in steps:
                 tell(f"{what}: {step.name}")
                 if step.name in job.measured:
-                    parts.append(judged(place, _measure(job, step, top, place, serving)))
+                    parts.append(judged(place, _measure(job, step, top, place, serving, strike)))
                 else:
                     job.run(step.before, top)
                     job.check_output(step, job.run(step.command, top))
@@ -78,7 +81,7 @@ def _all_steps(job: Job, place: Place, tell: Tell) -> Figures:
     return _whole(parts, place.servers)
 
 
-def _measure(job: Job, step: Step, top: Path, place: Place, serving: Sequence[int]) -> Figures:
+def _measure(job: Job, step: Step, top: Path, place: Place, serving: Sequence[int], strike: Strike) -> Figures:
     """One step; each entry of the tree counts as an operation."""
     servers, is_yardstick = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # or what was written before goes to the disk meanwhile
@@ -86,11 +89,12 @@ def _measure(job: Job, step: Step, top: Path, place: Place, serving: Sequence[in
     sync_directory(top)
     before = look(servers.pids(), servers.ask(), serving)
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
-    began = time.monotonic()
-    output = job.run(step.command, top)
-    if not is_yardstick:  # there it would wait for the local disk, which a mount of ours does not
-        sync_directory(top)
-    seconds = time.monotonic() - began
+    with strike():
+        began = time.monotonic()
+        output = job.run(step.command, top)
+        if not is_yardstick:  # there it would wait for the local disk, which a mount of ours does not
+            sync_directory(top)
+        seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
     after = look(servers.pids(), servers.ask(), serving)
     job.check_output(step, output)

@@ -1,0 +1,86 @@
+"""Mounts under faults, as places for ``work`` and ``postmark``."""
+
+import contextlib
+import http.client
+import math
+import re
+import socket
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.places import Place, mounts_of
+from qunfs.bench.harness.runs import Strike
+from qunfs.bench.levels.faults import Faults
+from qunfs.bench.system import System
+from qunfs.protocol.model.errors import LocalError
+
+
+def under(faults: Faults, names: Sequence[str], variants: Mapping[str, str], *, with_waits: bool) -> list[Place]:
+    """Each variant under each fault that the system can have; ``with_waits`` for programs that tell no latencies."""
+    places = []
+    for name in faults.among(names):
+        for place, options in zip(mounts_of(faults.system, faults.servers, variants), variants.values(), strict=True):
+            made = place.configuration | faults.described(name)
+            if with_waits:
+                waits = Waits(faults.system, options)
+                trial = partial(waits.trial, partial(faults.trial, name))
+                places.append(replace(place, configuration=made, mounted=waits.mounted, trial=trial))
+            else:
+                places.append(replace(place, configuration=made, trial=partial(faults.trial, name)))
+    return places
+
+
+class Waits:
+    """How long a mount waited for the replicas, from its metrics.  Their buckets give upper bounds only."""
+
+    def __init__(self, system: System, options: str) -> None:
+        self._system, self._options = system, options
+        self._within: Counter[float] = Counter()
+
+    @contextlib.contextmanager
+    def mounted(self) -> Iterator[Sequence[int]]:
+        """A new mount for the block; its processes."""
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            host, port = free.getsockname()
+        with mounted_with(self._system, f"{self._options},metrics={host}:{port}".strip(",")) as serving:
+            yield serving
+            self._within += buckets_of(_metrics(host, port))
+
+    def trial(self, inner: Callable[..., Figures], measure: Callable[[Strike], Figures]) -> Figures:
+        """A record of one run, with the waits of all its mounts."""
+
+        def timed(strike: Strike) -> Figures:
+            self._within.clear()
+            one = measure(strike)
+            bounds = {"p99": bound_us(self._within, 0.99), "max": bound_us(self._within, 1.0)}
+            told = {"latency_us": one["latency_us"] | bounds, "latency_is_bound": True}
+            return {**one, **told, "runs": [one["runs"][0] | told]}
+
+        return inner(timed)
+
+
+def _metrics(host: str, port: int) -> str:
+    try:
+        with contextlib.closing(http.client.HTTPConnection(host, port, timeout=30)) as connection:
+            connection.request("GET", "/metrics")
+            return connection.getresponse().read().decode()
+    except (OSError, http.client.HTTPException) as error:
+        raise LocalError(f"the mount's metrics on port {port} cannot be read ({error}); measure again") from error
+
+
+def buckets_of(page: str) -> Counter[float]:
+    """How many operations ended within so many seconds."""
+    found: Counter[float] = Counter()
+    for seconds, count in re.findall(r'^qunfs_client_operation_seconds_bucket\{.*le="([^"]+)".*\} (\S+)$', page, re.M):
+        found[float(seconds)] += int(float(count))
+    return found
+
+
+def bound_us(within: Mapping[float, int], share: float) -> float | None:
+    """A time that such a share of the operations did not exceed; None beyond the last bucket."""
+    enough = [seconds for seconds, count in within.items() if count and count >= share * within[math.inf]]
+    return min((seconds * 1e6 for seconds in enough if math.isfinite(seconds)), default=None)

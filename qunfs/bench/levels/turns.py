@@ -1,0 +1,88 @@
+"""Levels that take turns at each workload and fault, so that a machine which drifts does not pass for their cost."""
+
+import math
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.rounds import blamed_on, over_rounds
+from qunfs.bench.harness.runs import Tell, Timing, undisturbed
+from qunfs.bench.levels import trials
+from qunfs.bench.levels.faults import Faults
+from qunfs.bench.workloads.counters.counter import Load
+from qunfs.bench.workloads.postmark.postmark import find_program
+from qunfs.host.fuse_checks import require_fuse
+from qunfs.protocol.model.errors import LocalError
+
+Trial = Callable[[Faults, str], Figures]
+"""A record of one run under a fault."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """How much of everything."""
+
+    timing: Timing
+    """Of the counters; its ``repeat`` is the number of rounds."""
+    postmark: tuple[int, int]
+    """Files and transactions."""
+    clients: Sequence[int] = (1, 16)
+    seconds_per_level: float = math.inf
+    """No further round is begun that would end later."""
+
+
+QUICK: Final = Plan(Timing(0.8, 0.15, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=45.0)
+FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000))
+
+
+def why_no_postmark() -> str | None:
+    """What this machine lacks for it."""
+    try:
+        require_fuse()
+        find_program()
+    except LocalError as error:
+        return str(error)
+    return None
+
+
+def trials_of(plan: Plan, tell: Tell, *, with_postmark: bool = True) -> dict[str, Trial]:
+    """What the table of levels needs, by name."""
+    found: dict[str, Trial] = {}
+    if with_postmark:
+        found["PostMark"] = partial(trials.postmark, size=plan.postmark, tell=tell)
+    for count in plan.clients:
+        found[f"counters, {count} at once"] = partial(trials.counters, load=Load(count), timing=plan.timing, tell=tell)
+    return found
+
+
+def rounds(
+    levels: Sequence[Faults],
+    faults: Sequence[str],
+    named: dict[str, Trial],
+    timing: Timing,
+    step: Tell,
+    until: float = math.inf,
+) -> Iterator[list[Figures]]:
+    """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
+
+    Every other round has the levels in reverse.  No further round begins that would end after ``until``.
+    """
+    cells = [(name, fault, one) for name in named for fault in faults for one in levels if one.among([fault])]
+    done: list[list[Figures]] = []
+    for number in range(1, timing.repeat + 1):
+        began, found = time.monotonic(), {}
+        order = levels if number % 2 else levels[::-1]
+        for name, fault, level in ((name, fault, one) for name in named for fault in faults for one in order):
+            if (name, fault, level) in cells:
+                what = f"round {number}, {name}, {level.name}, {fault}"
+                step(what)
+                with blamed_on(what):
+                    found[name, fault, level] = undisturbed(partial(named[name], level, fault), timing.attempts, step)
+        done.append([found[cell] for cell in cells])
+        seconds = time.monotonic() - began
+        yield over_rounds(done)
+        if time.monotonic() + seconds > until:
+            return

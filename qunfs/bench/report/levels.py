@@ -1,0 +1,273 @@
+"""The table of fault levels: which records go into it, and what its cells say."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
+
+from qunfs.bench.harness.document import DEAD, HEALTHY, LYING, fault_of
+
+Figures = Mapping[str, Any]
+
+SHOWN_FAULTS: Final = (HEALTHY, DEAD, LYING)
+
+
+class Level(NamedTuple):
+    """A row."""
+
+    b: int
+    t: int
+    n: int
+    cluster: str
+    """Empty for a temporary one."""
+
+    @property
+    def name(self) -> str:
+        """As short as tells it from others."""
+        name = f"b={self.b}" if self.t == self.b else f"b={self.b}, t={self.t}"
+        return f"{name} ({self.cluster})" if self.cluster else name
+
+    @property
+    def servers(self) -> str:
+        """How many it needs."""
+        return counted(self.n, "server")
+
+    @property
+    def survives(self) -> str:
+        """What may go wrong."""
+        if self.t == self.b:
+            return f"{self.b} dead or lying" if self.b else "nothing"
+        return f"{self.t} dead, or {self.b} lying and {self.t - self.b} dead" if self.b else f"{self.t} dead"
+
+    def state(self, fault: str) -> str:
+        """What went wrong in a run."""
+        return {HEALTHY: HEALTHY, DEAD: f"{self.t} dead", LYING: f"{self.b} lying"}[fault]
+
+
+@dataclass(frozen=True, slots=True)
+class Measure:
+    """A column."""
+
+    name: str
+    takes: Callable[[Figures], bool]
+    value: Callable[[Figures], float | None]
+    """Of a record or of one of its runs."""
+    is_time: bool = False
+    """Then less is better, and the fewest clients count; otherwise the most."""
+
+
+def _is_postmark(one: Figures) -> bool:
+    """The program itself, on a mount."""
+    return bool(one["workload"] == "postmark" and one["variant"] != "direct")
+
+
+def _is_increment(one: Figures) -> bool:
+    return (one["workload"], one["operation"], one["variant"]) == ("counter", "increment", "normal")
+
+
+def _ms(one: Figures, name: str) -> float | None:
+    us = (one["latency_us"] or {}).get(name)
+    return us / 1000 if us else None
+
+
+POSTMARK: Final = Measure("PostMark", _is_postmark, lambda one: one["ops_per_s"])
+LATENCY: Final = Measure("latency", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
+THROUGHPUT: Final = Measure("throughput", _is_increment, lambda one: one["ops_per_s"])
+MEASURES: Final = (POSTMARK, LATENCY, THROUGHPUT)
+HEAD: Final = (*(measure.name for measure in MEASURES), "p99", "stall")
+
+
+class Cell(NamedTuple):
+    """A figure as a share of the first row's, where that has one, and as it is."""
+
+    share: str = ""
+    figure: str = "-"
+
+    def __str__(self) -> str:
+        return f"{self.share} ({self.figure})" if self.share else self.figure
+
+
+@dataclass(slots=True)
+class Table:
+    """Levels that were measured under the same conditions."""
+
+    conditions: str
+    without_postmark: str = ""
+    """Why."""
+    records: dict[tuple[Level, str, Measure], Figures] = field(default_factory=dict)
+
+    @property
+    def levels(self) -> list[Level]:
+        """The first is the yardstick."""
+        return sorted({level for level, _, _ in self.records})
+
+    def of(self, measure: Measure) -> list[Figures]:
+        """The records of a column."""
+        return [one for (_, _, its), one in self.records.items() if its is measure]
+
+    def faults(self, level: Level) -> list[str]:
+        """Those under which a level was measured."""
+        return [fault for fault in SHOWN_FAULTS if any((level, fault, one) in self.records for one in MEASURES)]
+
+    def value(self, level: Level, fault: str, measure: Measure) -> float | None:
+        """A figure, if it was measured."""
+        one = self.records.get((level, fault, measure))
+        return None if one is None else measure.value(one)
+
+    def runs(self, level: Level, fault: str, measure: Measure) -> list[float]:
+        """The same in each run."""
+        return [value for run in self.records[level, fault, measure]["runs"] if (value := measure.value(run))]
+
+    def share(self, level: Level, fault: str, measure: Measure) -> float | None:
+        """A figure over that of the first level, healthy."""
+        value, yardstick = self.value(level, fault, measure), self.value(self.levels[0], HEALTHY, measure)
+        return value / yardstick if value is not None and yardstick else None
+
+    @property
+    def waits(self) -> Measure:
+        """Whose p99 and stall are shown."""
+        return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
+
+    def stall_ms(self, level: Level, fault: str) -> float | None:
+        """The longest wait of any run."""
+        runs = self.records.get((level, fault, self.waits), {}).get("runs", ())
+        return max(filter(None, (run.get("stall_ms") or _ms(run, "max") for run in runs)), default=None)
+
+    def cells(self, level: Level, fault: str) -> list[Cell]:
+        """One for each of HEAD."""
+        waited = self.records.get((level, fault, self.waits))
+        waits = (None if waited is None else _ms(waited, "p99"), self.stall_ms(level, fault))
+        return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
+
+    def _cell(self, level: Level, fault: str, measure: Measure) -> Cell:
+        value, share = self.value(level, fault, measure), self.share(level, fault, measure)
+        if value is None:
+            return Cell()
+        figure = milliseconds(value) if measure.is_time else f"{rounded(value)}/s"
+        mark = "*" * bool(self.records[level, fault, measure]["disturbed"])
+        return Cell("" if share is None else f"{share:.1f}x" if measure.is_time else f"{share:.0%}", figure + mark)
+
+    def legend(self) -> list[str]:
+        """What the columns mean, and how far to trust them."""
+        lines = [f"Shares are of {self.levels[0].name}, healthy. {self.conditions}."]
+        if postmarks := self.of(POSTMARK):
+            one = postmarks[0]
+            size = f" with {one['files']:,} files" if "files" in one else ""
+            how = "" if one["variant"] == "fuse" else f" ({one['variant']})"
+            caches = f" with caches of {kept:g} s" if (kept := one.get("kernel_timeout_s", 1)) != 1 else ""
+            lines.append(f"PostMark: transactions of that mail server benchmark{size}, on a mount{how}{caches}.")
+        else:
+            lines.append(f"PostMark was not run{': ' * bool(self.without_postmark)}{self.without_postmark}.")
+        if self.of(LATENCY) and self.of(THROUGHPUT):
+            few, many = (counted(self.of(one)[0]["clients"], "client") for one in (LATENCY, THROUGHPUT))
+            lines.append(f"Latency: the median time of an update, with {few}. Throughput: updates by {many}.")
+        what = "PostMark's transactions" if self.waits is POSTMARK else "those updates"
+        lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one. Faults strike during the run.")
+        lines.append(self._spread())
+        if any(one["disturbed"] for one in self.records.values()):
+            lines.append("* Disturbed: other programs used more than 5% of the processors.")
+        return lines
+
+    def _spread(self) -> str:
+        spreads = [max(runs) / min(runs) - 1 for key in self.records if len(runs := self.runs(*key)) > 1]
+        if not spreads:
+            return "Each figure is from one run, so small differences may be chance."
+        middle = sorted(spreads)[len(spreads) // 2]
+        return f"Figures are medians. Their runs differ by {middle:.0%} as a rule, and by {max(spreads):.0%} at most."
+
+
+def counted(number: int, thing: str) -> str:
+    """So many things."""
+    return f"{number:,} {thing}{'s' * (number != 1)}"
+
+
+def rounded(value: float) -> str:
+    """With no more digits than mean something."""
+    return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
+
+
+def milliseconds(value: float | None) -> str:
+    """A time."""
+    return "-" if value is None else f"{rounded(value)} ms"
+
+
+def tables(documents: Sequence[Figures]) -> list[Table]:
+    """One for each set of conditions, the fullest first.  Of two records for one cell the later counts."""
+    groups: dict[str, list[tuple[Figures, Figures]]] = {}
+    for document, one in _candidates(documents):
+        groups.setdefault(_conditions(document, one), []).append((document, one))
+    found = []
+    for conditions, group in groups.items():
+        table = Table(conditions, group[-1][0].get("without_postmark") or "")
+        paths = {_level(one).cluster for _, one in group}
+        are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
+        for measure in MEASURES:
+            for one in _comparable([one for _, one in group if measure.takes(one)], measure):
+                level = _level(one)
+                level = level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level
+                table.records[level, fault_of(one), measure] = one
+        found.append(table)
+    return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
+
+
+def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures]]:
+    """What ``compare`` has measured besides its levels counts only in the results of releases that had none."""
+    has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
+    for document in sorted(documents, key=lambda one: str(one["finished"])):
+        is_besides = has_levels and "quick" in document and document["workload"] != "levels"
+        for one in document.get("levels", ()) if is_besides else document["results"]:
+            if one["b"] is not None and one["ops_per_s"] is not None and fault_of(one) in SHOWN_FAULTS:
+                yield document, one
+
+
+def _level(one: Figures) -> Level:
+    b, t = one["b"], one["b"] if one["t"] is None else one["t"]
+    return Level(b, t, one["n"] or 3 * t + 2 * b + 1, one.get("cluster") or "")
+
+
+def _conditions(document: Figures, one: Figures) -> str:
+    """All that must be the same for a share to mean anything."""
+    machine = document.get("machine", {})
+    where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
+    parts = [
+        "Your own clusters" if one.get("cluster") else f"All servers and clients share {where}",
+        {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown"),
+        f"{one.get('contents') or 'local'} contents",
+    ]
+    if one.get("delay_ms"):
+        parts.append(f"{one['delay_ms']:g} ms of delay")
+    if not one.get("cluster") and one.get("unix_connections") == 0:
+        parts.append("over TCP")
+    return ", ".join(parts)
+
+
+def _comparable(records: Sequence[Figures], measure: Measure) -> list[Figures]:
+    """The records of that size of the workload which fills the most cells."""
+
+    def size(one: Figures) -> tuple[Any, ...]:
+        return tuple(one.get(name) for name in ("clients", "variant", "files", "transactions", "kernel_timeout_s"))
+
+    cells = Counter(its for its, _, _ in dict.fromkeys((size(one), _level(one), fault_of(one)) for one in records))
+    best = max(cells, key=lambda its: (cells[its], -its[0] if measure.is_time else its[0]), default=None)
+    return [one for one in records if size(one) == best]
+
+
+def rows(table: Table) -> list[list[str]]:
+    """A table as plain text, the head first."""
+    found = [["level", "servers", "survives", "state", *HEAD]]
+    for level in table.levels:
+        for place, fault in enumerate(table.faults(level)):
+            about = ["", "", ""] if place else [level.name, str(level.n), level.survives]
+            found.append([*about, level.state(fault), *map(str, table.cells(level, fault))])
+    return found
+
+
+def markdown(documents: Sequence[Figures]) -> str:
+    """The tables with their legends."""
+    blocks = []
+    for table in tables(documents):
+        head, *body = rows(table)
+        lines = ["| " + " | ".join(row) + " |" for row in (head, ["---"] * len(head), *body)]
+        blocks += ["\n".join(lines), "\n".join(table.legend())]
+    return "\n\n".join(blocks).replace("*", r"\*")

@@ -1,0 +1,64 @@
+"""How long each of PostMark's transactions takes, which it does not tell.
+
+Each one ends with a creation or a deletion, and inotify reports those without a request to the file system.
+"""
+
+import contextlib
+import ctypes
+import os
+import select
+import struct
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from pathlib import Path
+from typing import Final
+
+from qunfs.bench.workloads.postmark.postmark import Phase
+from qunfs.bench.workloads.postmark.postmark_trace import Kind, actions
+from qunfs.protocol.model.errors import LocalError
+
+_CREATED_OR_DELETED: Final = 0x100 | 0x200
+"""IN_CREATE and IN_DELETE of inotify(7)."""
+_EVENT: Final = struct.Struct("iIII")
+
+
+@contextlib.contextmanager
+def changes_of(directory: Path) -> Iterator[list[int]]:
+    """When names came and went during the block, in nanoseconds.  Raises LocalError."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    times: list[int] = []
+    with contextlib.ExitStack() as stack:
+        events = libc.inotify_init1(os.O_CLOEXEC)
+        if events >= 0:
+            stack.callback(os.close, events)
+        if events < 0 or libc.inotify_add_watch(events, os.fsencode(directory), _CREATED_OR_DELETED) < 0:
+            why = os.strerror(ctypes.get_errno())
+            raise LocalError(f"{directory} cannot be watched ({why}); raise the limits in /proc/sys/fs/inotify")
+        over = os.eventfd(0)
+        stack.callback(os.close, over)
+        thread = threading.Thread(target=_note, args=(events, over, times), name="pace", daemon=True)
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(os.eventfd_write, over, 1)
+        yield times
+
+
+def _note(events: int, over: int, times: list[int]) -> None:
+    while events in select.select([events, over], [], [])[0]:
+        now, data, at = time.monotonic_ns(), os.read(events, 1 << 16), 0
+        while at < len(data):
+            _, mask, _, name_bytes = _EVENT.unpack_from(data, at)
+            at += _EVENT.size + name_bytes
+            if mask & _CREATED_OR_DELETED:
+                times.append(now)
+
+
+def latencies_ns(times: Sequence[int], files: int, transactions: int) -> list[int]:
+    """Those of the transactions; none unless exactly PostMark's changes were seen."""
+    phases = [one.phase for one in actions(files, transactions) if one.kind in (Kind.CREATE, Kind.DELETE)]
+    if len(phases) != len(times):
+        return []
+    steps = zip(pairwise(times), phases[1:], strict=True)
+    return [late - early for (early, late), phase in steps if phase is Phase.TRANSACTIONS]

@@ -1,0 +1,66 @@
+"""The options that choose fault levels and faults, and the columns that tell what a fault did."""
+
+from collections.abc import Sequence
+from typing import Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.options import Numbers, chosen, faults
+from qunfs.cli.bench.output import Column, Figures, field, number
+
+FaultyOption = Annotated[
+    Numbers | None,
+    typer.Option(
+        "-t",
+        parser=faults,
+        metavar="T",
+        help="Faulty replicas to tolerate, malevolent ones included: 2, 1-3; B if not.",
+    ),
+]
+UnderOption = Annotated[
+    str | None,
+    typer.Option(
+        "--under",
+        metavar="FAULTS",
+        help="Some of healthy,dead,lying: T servers die, or B begin to lie, during the run.",
+    ),
+]
+
+
+def faulty_of(b: int, faulty: Sequence[int] | None) -> list[int]:
+    """The values of t that go with a b."""
+    return [t for t in faulty or [b] if t >= b]
+
+
+def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: str | None) -> list[str]:
+    """The faults that were asked for, in the order of their turns.  Raises typer.BadParameter for impossible levels."""
+    from qunfs.bench.harness.document import DEAD, FAULTS, HEALTHY
+
+    if not faulty_of(max(malevolent), faulty):
+        raise typer.BadParameter(f"malevolent servers count as faulty: give -t {max(malevolent)} or more")
+    names = [] if under is None else chosen(under, FAULTS, "fault")
+    b = min(malevolent)
+    if names and HEALTHY not in names and not b and not (DEAD in names and min(faulty_of(b, faulty))):
+        raise typer.BadParameter("b=0 tolerates no such fault: add healthy to --under, or give --faults from 1")
+    return [name for name in FAULTS if name in names]
+
+
+def fault_columns(records: Sequence[Figures]) -> list[Column]:
+    """None unless faults were asked for."""
+
+    def wait(name: str) -> Column:
+        def cell(one: Figures) -> str:
+            us = (one.get("latency_us") or {}).get(name)
+            ms = one.get("stall_ms") if name == "max" and one.get("stall_ms") else us and us / 1000
+            return "<= " * bool(ms and one.get("latency_is_bound")) + number(ms)
+
+        return ("stall ms" if name == "max" else f"{name} ms"), cell
+
+    known = {name for one in records for name in one}
+    if "fault" not in known:
+        return []
+    lies = [(title, field(name, digits=0)) for name, title in _LIES.items() if name in known]
+    return [wait("p99"), wait("max"), *lies]
+
+
+_LIES: Final = {"lies": "lies", "block_lies": "about blocks"}

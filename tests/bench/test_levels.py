@@ -1,0 +1,195 @@
+"""The table of fault levels, its sentences and its page, from made-up results."""
+
+import json
+import re
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from qunfs.bench.harness.document import as_text, document, read_all
+from qunfs.bench.harness.processor import Moment
+from qunfs.bench.harness.runs import Look, Timing, Window
+from qunfs.bench.harness.servers import ServerMoment
+from qunfs.bench.levels import places, turns
+from qunfs.bench.report import answers, levels, plots
+from qunfs.bench.report.html_page import page
+from qunfs.bench.workloads.postmark import pace, postmark_trace
+from qunfs.protocol.model.errors import LocalError
+from tests.bench.records import record
+
+RELEASED = Path(__file__).with_name("released_results")
+POSTMARK_PER_S = {
+    (0, "healthy"): 400, (1, "healthy"): 200, (1, "dead"): 190, (1, "lying"): 160,
+    (2, "healthy"): 150, (2, "dead"): 135, (2, "lying"): 80,
+}  # fmt: skip
+
+
+def measured(workload, b, fault, per_s, **more):
+    latency = {"p50": 1e6 / per_s, "p99": 3e6 / per_s, "max": 5e6 / per_s}
+    run = {"ops_per_s": per_s, "latency_us": latency, **({"lies": 10, "stall_ms": 70 * b} if fault == "lying" else {})}
+    what = {"operation": "transaction", "variant": "fuse", "files": 50} if workload == "postmark" else {}
+    return record(workload, b, **{"fault": fault, "durability": "sync", "runs": [run], **run, **what, **more})
+
+
+def comparison(**more):
+    return [
+        one
+        for (b, fault), per_s in POSTMARK_PER_S.items()
+        for one in (
+            measured("postmark", b, fault, per_s, **more),
+            measured("counter", b, fault, 5 * per_s, **more),
+            measured("counter", b, fault, 20 * per_s, clients=16, **more),
+        )
+    ]
+
+
+def table_of(records, **more):
+    (table,) = levels.tables([document("levels", records, **more)])
+    return table
+
+
+def test_each_level_has_its_shares_of_the_first_under_each_fault():
+    rows = levels.rows(table_of(comparison()))
+    assert rows[0] == ["level", "servers", "survives", "state", "PostMark", "latency", "throughput", "p99", "stall"]
+    assert [row[:4] for row in rows[1:3]] == [
+        ["b=0", "1", "nothing", "healthy"],
+        ["b=1", "6", "1 dead or lying", "healthy"],
+    ]
+    assert rows[-1][3:] == ["2 lying", "20% (80/s)", "5.0x (2.5 ms)", "20% (1,600/s)", "38 ms", "140 ms"]
+
+
+def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
+    tolerance, step, faults = answers.sentences(table_of(comparison()))
+    assert "50% slower at b=1 and 62% slower at b=2, compared with b=0" in tolerance
+    assert "11 servers instead of 6, and PostMark is 25% slower without a liar and 50% slower with liars" in step
+    assert re.search("90% to 95% with dead servers and at 53% to 80% with liars.*140 ms.* 60 lies", faults)
+
+
+def test_a_difference_within_the_spread_of_the_runs_is_called_so():
+    some = [record("counter", 0, 110), record("counter", 1, 100), record("counter", 2, 50)]
+    assert "9% slower (which may be chance) at b=1 and 55% slower at b=2" in answers.sentences(table_of(some))[0]
+
+
+def test_direct_calls_never_pass_for_postmark():
+    some = [record("counter", b) for b in (0, 1)] + [record("postmark", b, variant="direct") for b in (0, 1)]
+    table = table_of(some, without_postmark="postmark is missing")
+    assert [row[4] for row in levels.rows(table)] == ["PostMark", "-", "-"]
+    assert "PostMark was not run: postmark is missing." in table.legend()
+    assert "PostMark" not in " ".join(answers.sentences(table))
+    assert plots.postmark(some) is None
+
+
+@pytest.mark.parametrize(
+    "other", [{"durability": "async"}, {"contents": "replicated"}, {"delay_ms": 2}, {"cluster": "/c"}]
+)
+def test_no_share_is_taken_across_conditions(other):
+    made = document("levels", [measured("postmark", 0, "healthy", 9), measured("postmark", 1, "healthy", 3, **other)])
+    assert [len(table.levels) for table in levels.tables([made])] == [1, 1]
+
+
+def test_no_share_is_taken_across_sizes():
+    table = table_of([*comparison(), measured("postmark", 2, "healthy", 9, files=5000)])
+    assert table.share(table.levels[2], "healthy", levels.POSTMARK) == 150 / 400
+
+
+def test_clusters_are_joined_in_one_table_and_none_hides_another():
+    documents = [
+        document("levels", [measured("postmark", b, "healthy", per_s, cluster=path)])
+        for b, per_s, path in ((1, 90, "/near/c"), (1, 45, "/far/c"), (0, 180, "/one"))
+    ]
+    (table,) = levels.tables(documents)
+    assert [(row[0], row[4]) for row in levels.rows(table)[1:]] == [
+        ("b=0 (/one)", "100% (180/s)"),
+        ("b=1 (/far/c)", "25% (45/s)"),
+        ("b=1 (/near/c)", "50% (90/s)"),
+    ]
+
+
+def test_the_papers_benchmarks_stay_out_of_the_table():
+    others = document("counter", [record("counter", 0), record("counter", 1)], quick=True)
+    whole = {**others, "workload": "compare", "levels": comparison()}
+    for documents in ([others, document("levels", comparison(), quick=True)], [whole]):
+        assert [len(table.records) for table in levels.tables(documents)] == [len(comparison())]
+
+
+@pytest.mark.parametrize(
+    "spoil",
+    [
+        lambda text: text[:900],
+        lambda text: "",
+        lambda text: text.replace('"ops_per_s": 100.0', '"ops_per_s": "x"'),
+        lambda text: text.replace('"finished"', '"finis"'),
+        lambda text: text.replace("qunfs-bench", "qunfs-bunch"),
+    ],
+)
+def test_a_damaged_file_is_named(tmp_path, spoil):
+    text = as_text(document("room", [record("room")]))
+    for name, content in {"whole": text, "cut": spoil(text), "foreign": json.dumps({"name": "theirs"})}.items():
+        (tmp_path / f"{name}.json").write_text(content)
+    with pytest.raises(LocalError, match=r"cut\.json"):
+        read_all(tmp_path)
+    damaged = []
+    (whole,) = read_all(tmp_path, damaged.append)
+    assert len(damaged) == 1
+    assert "cut.json" in page([whole], [], damaged).partition("<details")[0]
+
+
+def test_results_of_the_last_release_make_a_table():
+    (table,) = levels.tables(read_all(RELEASED))
+    assert [row[0] for row in levels.rows(table)[1:]] == ["b=0", "b=1"]
+    assert "without fsync" in table.conditions
+    assert len(answers.sentences(table)) == 3
+
+
+def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
+    class Level(SimpleNamespace):
+        __hash__ = object.__hash__
+
+        def among(self, faults):
+            return [fault for fault in faults if fault == "healthy" or self.name]
+
+    taken = []
+
+    def trial(level, fault):
+        taken.append(f"{level.name}{fault[0]}")
+        one = record("counter", level.name, fault=fault)
+        return {**one, "runs": one["runs"][:1]}
+
+    given = ([Level(name=b) for b in range(3)], ["healthy", "dead"], {"": trial}, Timing(0, repeat=2, attempts=1), str)
+    *_, records = turns.rounds(*given)
+    assert " ".join(taken) == "0h 1h 2h 1d 2d 2h 1h 0h 2d 1d"
+    assert [(one["b"], one["repeat"]) for one in records] == [(0, 2), (1, 2), (2, 2), (1, 2), (2, 2)]
+    assert len(list(turns.rounds(*given, until=0))) == 1
+
+
+def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path):
+    with pace.changes_of(tmp_path) as times:
+        for action in postmark_trace.actions(20, 30):
+            if action.kind is postmark_trace.Kind.DELETE:
+                (tmp_path / action.name).unlink()
+            else:
+                (tmp_path / action.name).write_text("x")
+    assert "pace" not in [thread.name for thread in threading.enumerate()]
+    squares = [i * i for i in range(len(times))]
+    assert pace.latencies_ns(squares, 20, 30) == [2 * i - 1 for i in range(20, 50)]
+    assert pace.latencies_ns(squares[1:], 20, 30) == []
+
+
+def test_waits_are_read_off_the_buckets_as_upper_bounds():
+    counts = {"query": (90, 100, 100, 100), "update": (50, 98, 100, 100)}
+    within = places.buckets_of(
+        "".join(
+            f'qunfs_client_operation_seconds_bucket{{kind="{kind}",le="{le}",mount="/m"}} {count}.0\n'
+            for kind, each in counts.items()
+            for le, count in zip(("0.001", "0.01", "1.0", "+Inf"), each, strict=True)
+        )
+    )
+    assert (places.bound_us(within, 0.99), places.bound_us(within, 1.0)) == (10_000, 1_000_000)
+
+
+def test_a_server_that_dies_does_not_pass_for_a_disturbance():
+    before = Look(Moment(0, busy_s=100, stolen_s=0, ours_s=60), [ServerMoment(30, 1, {}), ServerMoment(30, 1, {})])
+    after = Look(Moment(1, busy_s=101, stolen_s=0, ours_s=31), [ServerMoment(31, 1, {}), ServerMoment(0, 0, {})])
+    assert Window(2, 1, before).figures(after, [1], 1, 0, 0, {})["foreign_cpu"] == 0

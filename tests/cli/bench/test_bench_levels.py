@@ -1,0 +1,100 @@
+"""Benchmarks under faults at a tiny size, with real replicas."""
+
+import json
+import sys
+
+import pytest
+
+from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.runs import Timing
+from qunfs.bench.levels import turns
+from qunfs.bench.levels.faults import Faults
+from qunfs.bench.system import temporary_replicas
+from qunfs.cli import main as program
+from qunfs.protocol.model.errors import LocalError
+from tests.bench.records import record
+from tests.cli.bench.test_bench_commands import bench, result
+from tests.cli.bench.test_bench_commands import place as place
+from tests.support.programs import needs_fuse
+
+
+def by_fault(*words):
+    return {one["fault"]: one for one in result(*words, "--attempts", 1)["results"] if one["b"] is not None}
+
+
+def test_counters_are_right_with_t_servers_dead_and_b_lying(place):
+    found = by_fault(
+        "counter", "-b", 1, "-t", 2, "--clients", 1, "--seconds", 1.5, "--under", "dead,lying", "--in", place
+    )
+    assert {fault: (one["n"], one["struck"]) for fault, one in found.items()} == {
+        "lying": (9, [1]),
+        "dead": (9, [1, 2]),
+    }
+    assert found["lying"]["lies"] > 0
+    for one in found.values():
+        assert one["struck_after_s"] > 0
+        assert one["stall_ms"] >= one["latency_us"]["p99"] / 1001 > 0
+
+
+@needs_fuse
+def test_block_servers_lie_to_postmark_too(place):
+    words = ("--files", 20, "--transactions", 200, "--contents", "replicated", "--under", "healthy,lying")
+    found = by_fault("postmark", *words, "--in", place)
+    assert found["lying"]["lies"] > 0
+    assert found["lying"]["block_lies"] > 0
+    assert found["lying"]["share_of_healthy"] > 0
+    assert "lies" not in found["healthy"]
+    assert all(one["latency_us"]["max"] >= one["latency_us"]["p99"] > 0 for one in found.values())
+
+
+@needs_fuse
+def test_work_goes_on_after_a_death(place):
+    (one,) = by_fault("work", "--entries", 200, "--steps", "untar", "--under", "dead", "--in", place).values()
+    assert one["latency_is_bound"]
+    assert one["stall_ms"] * 1000 >= one["latency_us"]["p99"] > 0
+
+
+def test_a_fault_that_met_no_work_gives_no_result(place):
+    def idle(strike):
+        with strike():
+            return {"runs": [record("counter")]}
+
+    with temporary_replicas(0, "async", place, t=1) as system, observed(system) as servers:
+        with pytest.raises(LocalError, match=r"too short for a fault of the servers \[1\]"):
+            Faults(system, servers).trial("dead", idle)
+        assert all(servers.pids())
+
+
+def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(turns, "QUICK", turns.Plan(Timing(1.0, 0.1, 2, 1), (20, 100), clients=(1,)))
+    words = ["-b", "0", "-t", "0,1", "--quick", "--out", str(tmp_path), "--in", str(place)]
+    monkeypatch.setattr(sys, "argv", ["qunfs", "bench", "compare", *words])
+    with pytest.raises(SystemExit) as ended:
+        program.main()
+    assert not ended.value.code
+    assert "PostMark was not run: " in capsys.readouterr().out
+    assert "PostMark was not run: " in (tmp_path / "report.html").read_text()
+    found = json.loads((tmp_path / "levels.json").read_text())["results"]
+    assert [(one["t"], one["fault"], one["repeat"]) for one in found] == [
+        (0, "healthy", 2),
+        (1, "healthy", 2),
+        (1, "dead", 2),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("compare -b 2 -t 1", "give -t 2 or more"),
+        ("counter -b 0 --under lying", "b=0 tolerates no such fault"),
+        ("postmark --under slow", "'slow' is not a fault"),
+        ("postmark --direct --under dead", "leave out --under"),
+        ("work --cluster c --under dead", "leave out --under"),
+        ("compare --cluster c --under dead", "leave out --under"),
+    ],
+)
+def test_faults_that_cannot_be_are_refused(words, why):
+    ended = bench(*words.split())
+    assert ended.returncode == 2
+    assert why in ended.stderr
