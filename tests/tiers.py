@@ -120,6 +120,7 @@ TIERS: Final = {
     "fuse/test_power_cuts.py::test_with_replicas_on_the_same_disk": FULL,
     "fuse/test_stores.py": FULL,
     "fuse/test_subdir.py": FULL,
+    "fuse/test_synchronous_writes.py": FULL,
     "fuse/test_takeovers.py": FULL,
     "fuse/test_unreported.py": FULL,
     "fuse/test_unsent.py": FULL,

@@ -319,12 +319,13 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
-    def _register(self, handle: Handle, thread: int, flags: int) -> int:
+    def _register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> int:
         """Give a new handle the number by which the kernel will refer to it."""
         number = next(self._numbers)
         handle.thread = thread
         self._handles[number] = handle
-        handle.is_direct = is_direct(handle)
+        fills = is_new and self._has_only_local_contents and flags & os.O_ACCMODE == os.O_WRONLY
+        handle.is_direct = (fills or is_direct(handle)) and not flags & os.O_DSYNC  # see _synced
         handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
             self._writers.setdefault(handle.file, set()).add(number)
@@ -346,8 +347,7 @@ class QunfsOperations(pyfuse3.Operations):
         await self._layer.commit_mapped()
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
-        number = self._register(handle, ctx.pid, flags)
-        handle.is_direct |= self._has_only_local_contents and flags & os.O_ACCMODE == os.O_WRONLY
+        number = self._register(handle, ctx.pid, flags, is_new=True)
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
 
     @retried(opens=True)
@@ -383,11 +383,22 @@ class QunfsOperations(pyfuse3.Operations):
                 buf = self._direct_writes.brought_up_to_date(handle.file, off, buf)
             writing = self._layer.write(handle, off, buf, appends=appends)
             if handle.is_direct and not current.mapped:
-                return self._direct_writes.outdating(handle, off, b"" if appends else buf, writing)
-            handle.file.is_paged = True
+                writing = self._direct_writes.outdating(handle, off, b"" if appends else buf, writing)
+            else:
+                handle.file.is_paged = True
         else:
             writing = self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
-        return self._layer.watch_pages(handle.file, writing) if current.mapped else writing
+        if current.mapped:
+            return self._layer.watch_pages(handle.file, writing)
+        return self._synced(handle, writing) if handle.is_direct and current.flags & os.O_DSYNC else writing
+
+    async def _synced(self, handle: Handle, writing: Coroutine[Any, Any, int]) -> int:
+        """RWF_DSYNC or RWF_SYNC.  Only after a write through its pages does the kernel send an fsync itself."""
+        written = await writing
+        note_append(handle.file, False)
+        with self._kernel.waiting(handle):
+            await self._layer.fsync(handle)
+        return written
 
     @handler
     def flush(self, fh: int) -> Coroutine[Any, Any, None]:
