@@ -1,12 +1,14 @@
 """Gathered commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
 
 import errno
+import math
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from qunfs.blocks.vault import Batch, Vault
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
@@ -14,7 +16,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs import outbox
-from tests.contents.conftest import Blocks
+from tests.contents.conftest import SEAL, Blocks
 from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
 from tests.delegation.stage import Actor, Stage
 
@@ -182,3 +184,22 @@ def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None
     holder.is_stopped = True
     assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok
     assert here() is None
+
+
+async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
+    vault = Vault(blocks, SEAL)
+    vault.unstored = outbox.Outbox(SimpleNamespace(holder=holder.client), blocks, float, float).find
+    stored, queued = Batch(vault), Batch(vault)
+    names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
+    await stored.store()
+    holder.client.gather_here(writing(holder, FILE, b"one"), holder.now(), queued.sealed)
+    await vault.prefetch(names)
+    assert [await vault.get(name) for name in names] == [b"queued", b"stored"]
+    assert blocks.fetched == 1
+
+
+@pytest.mark.parametrize(
+    ("size", "space", "fits"), [(9, 1e9, True), (outbox.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)]
+)
+def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
+    assert outbox.Outbox(SimpleNamespace(holder=holder.client), blocks, lambda: space, float).has_room(size) is fits
