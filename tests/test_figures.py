@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.document import REQUIRED, document, save
+from qunfs.bench.harness.document import document, save
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts
+from tests.bench.records import record
 from tests.support.programs import needs_fuse
 
 ROOT = Path(__file__).parents[1]
@@ -38,7 +39,7 @@ def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed
     def one(variant, seconds, **more):
         size = {"repeat": 5, "entries": 10, "files": 1, "transactions": 10}
         parts = [{"operation": "untar", "seconds": seconds}]
-        return dict.fromkeys(REQUIRED) | size | {"variant": variant, "parts": parts, **more}
+        return record("work", None) | size | {"variant": variant, "parts": parts, **more}
 
     ours = one("fuse, writeback", 2, b=1, contents="replicated", share_of_glusterfs=3, share_of_mine=4, disturbed=True)
     save(document("work", [ours, one("glusterfs", 6, rival=True), one("mine", 8, rival=True)]), tmp_path / "work.json")
