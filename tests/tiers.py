@@ -96,6 +96,7 @@ TIERS: Final = {
     "contents/test_kernel.py": FULL,
     "contents/test_killed_notifying.py": FULL,
     "contents/test_logs.py": FULL,
+    "contents/test_logs.py::test_an_append_that_memory_cannot_hold_gives_a_short_count": LONG,
     "contents/test_logs.py::test_followers_read_what_the_log_has_in_the_end": LONG,
     "contents/test_names.py": LONG,
     "contents/test_write_back.py": LONG,
