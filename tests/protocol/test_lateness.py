@@ -3,7 +3,7 @@
 import pytest
 
 from qunfs.protocol.client.lateness import Lateness
-from qunfs.protocol.client.quorum_rpc import QuorumRpc
+from qunfs.protocol.client.quorum_rpc import PROBE_MIN_S, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.rounds import AnyQuorum
@@ -52,3 +52,44 @@ def test_a_server_that_is_always_late_costs_a_small_share(delay):
 def test_one_pause_counts_once_however_many_operations_wait():
     lateness = Lateness()
     assert all(lateness.is_excused(0, 0.04, 7 + reply / 100_000) for reply in range(64))
+
+
+def first_asked_after_pauses(pauses, times):
+    """Servers reply after their pauses, once a second; whom the client asks first after each time."""
+    rpc, asked = QuorumRpc(threshold(1)), set()
+    for server in range(6):
+        rpc.connected(server, 0.0)
+    for second in range(times):
+        phase = AnyQuorum("any", range(6), ())
+        rpc.start(phase, second)
+        asked.add(tuple(sorted(phase.asked)))
+        rpc.tick(second + PROBE_MIN_S + USUAL_S)
+        for pause, server in sorted((pause, server) for server, pause in enumerate(pauses)):
+            rpc.receive(server, BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number, 1) + b"\0", second + pause)
+        rpc.cancel(phase)
+    return asked
+
+
+def test_a_pause_of_all_is_held_against_none():
+    assert first_asked_after_pauses([0.20, 0.21, 0.22, 0.23, 0.24, 0.25], 30) == {(0, 1, 2, 3, 4)}
+
+
+def test_a_server_cannot_hide_a_longer_pause_behind_that_of_all():
+    assert (0, 1, 3, 4, 5) in first_asked_after_pauses([0.06, 0.06, 0.22, 0.06, 0.06, 0.06], 2)
+
+
+def test_a_silent_server_is_not_forgiven_what_it_cost_before_the_others_paused():
+    rpc = QuorumRpc(threshold(1))
+    for server in range(6):
+        rpc.connected(server, 0.0)
+    for now in (0.0, 1.0):
+        phase = AnyQuorum("any", range(6), ())
+        rpc.start(phase, now)
+        reply = BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number, 1) + b"\0"
+        for server in set(phase.asked) - {LATE} if now == 0 else ():
+            rpc.receive(server, reply, now + USUAL_S)
+        rpc.tick(now + 0.06)
+        rpc.cancel(phase)
+    for server in (LATE, 0, 1, 3, 4, SPARE):
+        rpc.receive(server, reply, 1.07)
+    assert rpc.silent(1.08) == [LATE]

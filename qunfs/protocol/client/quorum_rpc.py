@@ -43,6 +43,7 @@ _FIRST_ROUND_TRIP_S: Final = 0.002
 """The estimate before anything has been measured."""
 _SMOOTHING: Final = 16
 """The estimate is a moving average over about this many round trips."""
+_BODY: Final = BODY_HEADER.size
 _NUMBER_MAX: Final = 0xFFFFFFFF
 """Request numbers have 32 bits on the wire."""
 
@@ -128,7 +129,7 @@ class Phase(metaclass=ABCMeta):
                 break
         else:
             kind, _, end = reply_head_untrusted(payload)
-            reply = parse_reply_body_untrusted(kind, payload[BODY_HEADER.size : end], self.objects, self.expected)
+            reply = parse_reply_body_untrusted(kind, payload[_BODY:end], self.objects, self.expected)
             matching = MatchingReplies(payload[:end], reply, end + pending_vectors(reply) * servers * MAC_BYTES)
         if len(payload) != matching.length:
             raise MalformedMessage("more or fewer vectors of MACs than histories")
@@ -181,7 +182,7 @@ class QuorumRpc:
         self._silent: set[int] = set()
         """Those that have said nothing at all since."""
         self._missed: dict[int, float] = {}
-        """When each of these was sent the request whose probe deadline it missed first."""
+        """When each of these was sent the request whose probe deadline it missed first, plus what it is forgiven."""
         self._lateness = Lateness()
         self._unexcused: dict[int, float] = {}
         """Until when servers that have used up their allowance are asked last, whatever else they answer in time."""
@@ -419,12 +420,21 @@ class QuorumRpc:
 
     def _speaks_again(self, server: int, now: float) -> None:
         """After a short pause it has its place in the preferred quorums back at once."""
+        self._forgive_common_silence(now)
         self._silent.discard(server)
         missed = self._missed.pop(server)
         if self._lateness.is_excused(server, now - missed, now):
             self._slow.pop(server, None)
         else:
             self._unexcused[server] = missed + SLOW_FOR_S
+
+    def _forgive_common_silence(self, now: float) -> None:
+        """While too many are silent to do without them, a correct one is: going elsewhere would not have helped."""
+        if self._quorums.contains_quorum((1 << self._quorums.n) - 1 & ~mask_of(list(self._silent))):
+            return
+        together_s = now - max(self._missed.values())
+        for server in self._silent:
+            self._missed[server] += together_s
 
     def _note_time(self, phase: Phase, server: int, taken: float, now: float) -> None:
         """Update the estimate of a round trip, or mark the server as slow.

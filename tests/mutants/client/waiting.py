@@ -94,3 +94,9 @@ def one_prompt_reply_is_pardon() -> None:
 def the_first_of_overlapping_waits_counts() -> None:
     """A liar that answers its newest request first has several times its allowance."""
     returns(Lateness._reach_back, 0.0)
+
+
+@mutant("a pause of all is held against none", WAITING, f"{LATE}::test_a_pause_of_all_is_held_against_none")
+def common_pauses_count() -> None:
+    """After a long checkpoint of all replicas, a client asks one that has everything to fetch."""
+    returns(QuorumRpc._forgive_common_silence, None)
