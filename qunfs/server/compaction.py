@@ -29,7 +29,8 @@ class Compaction:
     def __init__(self, store: ReplicaStore, server: int, n: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._store, self._server, self._n, self._clock = store, server, n, clock
         self._rewrite: Rewrite | None = None
-        self._is_wanted = False
+        self.is_wanted = False
+        """Whether a rewrite is asked for or under way."""
         self._next_at = 0.0
         """When the next slice, or the next rewrite, may begin."""
         self._bytes_before = 0
@@ -42,7 +43,7 @@ class Compaction:
     def ask(self) -> None:
         """Have a rewrite begin soon, unless one is under way."""
         if self._rewrite is None:
-            self._is_wanted, self._failure = True, ""
+            self.is_wanted, self._failure = True, ""
 
     def look(self, wall_s: float, patience_s: float) -> None:
         """To be called every second or so.
@@ -62,11 +63,11 @@ class Compaction:
 
     def wait_s(self) -> float:
         """Until :meth:`work` has something to do."""
-        return max(0.0, self._next_at - self._clock()) if self._is_wanted else math.inf
+        return max(0.0, self._next_at - self._clock()) if self.is_wanted else math.inf
 
     def work(self) -> None:
         """Do a slice if it is time for one; between two batches.  Raises StorageError."""
-        if not self._is_wanted or (began := self._clock()) < self._next_at:
+        if not self.is_wanted or (began := self._clock()) < self._next_at:
             return
         try:
             if self._rewrite is None:
@@ -89,7 +90,7 @@ class Compaction:
     def status(self) -> dict[str, Any]:
         """``rewriting`` is the percentage that is done; it and the last failure are there only while they apply."""
         told: dict[str, Any] = {"rewrites": self._rewrites}
-        if self._is_wanted:
+        if self.is_wanted:
             told["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
         if self._failure:
             told["rewrite_failure"] = self._failure
@@ -99,7 +100,7 @@ class Compaction:
         """Drop a rewrite that is under way."""
         if self._rewrite is not None:
             self._rewrite.close()
-        self._rewrite, self._is_wanted, self._worth_since = None, False, math.inf
+        self._rewrite, self.is_wanted, self._worth_since = None, False, math.inf
         self._next_at = self._clock() + PAUSE_S
 
     def _finish(self) -> None:

@@ -62,6 +62,8 @@ class DiskRows:
         self.get = self._table.get
         self._rows_sure = self._logged_sure = 0
         """How much may wait before there have to be blocks for more."""
+        self._waiting = 0
+        """How many rows waited for the newest record."""
         self.applied = 0
         """How often rows have been applied, which is when they take room."""
         try:
@@ -99,9 +101,14 @@ class DiskRows:
             appended = self._journal.append(record)
         except OSError as error:
             raise self._fail(error) from error
-        if appended and self._durability == "sync":
-            self.fsyncs += 1
+        if appended:
+            self._waiting = waiting
+            self.fsyncs += self._durability == "sync"
         return appended
+
+    def fill(self) -> float:
+        """How near it is to where the rows have to be applied, from 0 to 1."""
+        return max(self._waiting / self._rows_max, self._journal.used() / self._journal.size())
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         journal = self._journal
@@ -117,7 +124,7 @@ class DiskRows:
             raise
         self._journal.restart(journal.sequence)
         self._recovered = []
-        self._rows_sure = self._logged_sure = 0
+        self._rows_sure = self._logged_sure = self._waiting = 0
         self.applied += 1
 
     def _make_sure(self, waiting: int, logged: int) -> bool:

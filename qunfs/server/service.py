@@ -32,6 +32,7 @@ from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
+from qunfs.server.checkpoints import Checkpoints
 from qunfs.server.compaction import Compaction
 from qunfs.server.links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
 from qunfs.server.links import Links
@@ -97,6 +98,7 @@ class Service:
         self._shunned = shunned
         self.on_reload: Callable[[Cluster], None] | None = None
         self.sweep = Sweep(store, cluster.limits)
+        self._checkpoints = Checkpoints(store)
         self._turns = Turns(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights = _rights(cluster)
@@ -192,9 +194,11 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
-                wait_s = min(self._sweep_on(), self.compaction.wait_s())
+                wait_s = min(self._checkpoints.step(), self._sweep_on())
+                if self.compaction.is_wanted:
+                    self.compaction.work()
+                    wait_s = min(wait_s, self.compaction.wait_s())
                 self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
-                self.compaction.work()
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()

@@ -1,0 +1,98 @@
+"""When replicas make checkpoints, by a clock that only the test moves."""
+
+import math
+from random import Random
+
+import pytest
+
+from qunfs.server.checkpoints import Checkpoints, roundest
+from qunfs.server.disk_rows import ROWS_MAX
+from qunfs.server.store import open_store
+from tests.store.test_forgetting import change
+
+START_MS = 1_800_000_000_123
+
+
+class Filling:
+    """A store and its disk, as far as checkpoints go."""
+
+    def __init__(self, clock, waiting):
+        self.disk, self.clock, self.waiting, self.made_at = self, clock, waiting, []
+
+    @property
+    def checkpoints(self):
+        return len(self.made_at)
+
+    def fill(self):
+        return self.waiting / ROWS_MAX
+
+    def checkpoint(self):
+        self.waiting = 0
+        self.made_at.append(self.clock.ms)
+
+    def take(self, rows):
+        self.waiting += rows
+        if self.waiting >= ROWS_MAX:
+            self.checkpoint()
+
+
+class Clock:
+    ms = START_MS
+
+    def __call__(self):
+        return self.ms * 1_000_000
+
+
+def checkpoints_of_six(every_ms, rows, plans):
+    """When each makes one.  They begin differently full, and every 50 updates another is left out."""
+    clock, chance = Clock(), Random(1)
+    stores = [Filling(clock, chance.randrange(ROWS_MAX)) for _ in range(6)]
+    planners = [Checkpoints(store, clock) for store in stores] if plans else []
+    for update in range(10_000):
+        if update % 50 == 0:
+            left_out = chance.choice(stores)
+        clock.ms += every_ms
+        for store in stores:
+            store.take(0 if store is left_out else rows)
+        for planner in planners:
+            planner.step()
+    return [moment for store in stores for moment in store.made_at]
+
+
+@pytest.mark.parametrize(("every_ms", "rows"), [(2, 4), (3, 4), (5, 4), (3, 25), (7, 60)])
+def test_clients_wait_for_the_checkpoints_of_all_at_once(every_ms, rows):
+    unplanned, planned = (checkpoints_of_six(every_ms, rows, plans) for plans in (False, True))
+    assert len(set(planned)) < len(set(unplanned)) / 2
+    assert len(planned) <= 2 * len(unplanned)
+
+
+def test_the_roundest_number_is_found():
+    for after in range(70):
+        for until in range(after + 1, 70):
+            assert roundest(after, until) == max(range(after + 1, until + 1), key=lambda number: number & -number)
+
+
+@pytest.mark.parametrize("jump_ms", [0, -(10**9)], ids=["steady", "set back"])
+def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_ms):
+    clock, store = Clock(), open_store(tmp_path / "data", {}, "async")
+    planner, before, obj = Checkpoints(store, clock), store.checkpoints, 1000
+    while store.checkpoints == before:
+        clock.ms += 1 + (jump_ms if obj == 1010 else 0)
+        obj += 1
+        change(store, obj, {b"a": b"x"})
+        store.commit()
+        fill = store.disk.fill()
+        planner.step()
+    assert 0.5 <= fill < 1
+    assert (store.disk.fill(), planner.step()) == (0, math.inf)
+    store.close()
+
+
+def test_little_is_left_in_the_log_however_long():
+    clock = Clock()
+    store = Filling(clock, ROWS_MAX // 8)
+    planner = Checkpoints(store, clock)
+    for _ in range(100):
+        assert planner.step() == math.inf
+        clock.ms += 60_000
+    assert store.made_at == []
