@@ -13,9 +13,9 @@ from qunfs.net.tcp import CUT, is_cut
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
 
-RECEIVE = select.EPOLLIN
-RECEIVE_AND_SEND = select.EPOLLIN | select.EPOLLOUT
-PAUSED = select.EPOLLET
+RECEIVE: Final = select.EPOLLIN
+RECEIVE_AND_SEND: Final = select.EPOLLIN | select.EPOLLOUT
+PAUSED: Final = select.EPOLLET
 """Not even that the peer has hung up is told more than once: there may be something to read before that."""
 _RECEIVE_BYTES_MIN: Final = 4096
 """One recv(2) on each connection of a peer that has many: together they bring little more than a single one."""

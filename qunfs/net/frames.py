@@ -7,13 +7,15 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 HEADER: Final = Struct(">I")
 _HEADER_BYTES: Final = HEADER.size
+_pack_header: Final = HEADER.pack
+_header_at: Final = HEADER.unpack_from
 
 
 def frame_header(payload_bytes: int, frame_bytes_max: int) -> bytes:
     """The header of a payload.  Raises LocalError when the payload is too large for a frame."""
     if payload_bytes > frame_bytes_max:
         raise LocalError(f"a frame of {payload_bytes} bytes exceeds the limit of {frame_bytes_max}")
-    return HEADER.pack(payload_bytes)
+    return _pack_header(payload_bytes)
 
 
 class FrameDecoder:
@@ -42,7 +44,7 @@ class FrameDecoder:
         """
         data: bytes | bytearray = chunk
         if not self._partial and len(chunk) > _HEADER_BYTES:
-            (length,) = HEADER.unpack_from(chunk)
+            (length,) = _header_at(chunk)
             if length == len(chunk) - _HEADER_BYTES and length <= self._frame_bytes_max:
                 return [chunk[_HEADER_BYTES:]]  # one frame and no more: the usual chunk
         if self._partial:
@@ -54,7 +56,7 @@ class FrameDecoder:
         start, end = 0, len(data)
         self._needed = _HEADER_BYTES
         while end - start >= _HEADER_BYTES:
-            (length,) = HEADER.unpack_from(data, start)
+            (length,) = _header_at(data, start)
             if length > self._frame_bytes_max:
                 raise MalformedMessage(f"a frame of {length} bytes; the limit is {self._frame_bytes_max}")
             stop = start + _HEADER_BYTES + length

@@ -66,6 +66,11 @@ _HEADER_BYTES: Final = _HEADER.size
 _ENTRY: Final = struct.Struct(">QBQ")
 _COOKIE: Final = struct.Struct(">Q")
 _DIRECTORY: Final = int(ftype3.NF3DIR)
+_pack_attributes: Final = ATTRIBUTES.pack
+_attributes_in: Final = ATTRIBUTES.unpack_from
+_pack_header: Final = _HEADER.pack
+_header_in: Final = _HEADER.unpack
+_pack_cookie: Final = _COOKIE.pack
 
 
 class Attributes:
@@ -121,7 +126,7 @@ class Attributes:
     def pack(self) -> bytes:
         """The value of the attribute row."""
         major, minor = self.rdev
-        numbers = ATTRIBUTES.pack(
+        numbers = _pack_attributes(
             self.type,
             self.mode,
             self.nlink,
@@ -148,7 +153,7 @@ def unpack_attributes(row: bytes) -> Attributes:
     store = row[_NUMBERS_BYTES:]
     if len(row) < _NUMBERS_BYTES or len(store) not in (0, STORE_BYTES):
         raise ValueError("not an attribute row")
-    found = ATTRIBUTES.unpack_from(row)
+    found = _attributes_in(row)
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = found
     return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation)
 
@@ -187,20 +192,20 @@ class DirectoryHeader:
 
     def pack(self) -> bytes:
         """The value of the directory row."""
-        return _HEADER.pack(self.parent, self.next_cookie, self.entries)
+        return _pack_header(self.parent, self.next_cookie, self.entries)
 
 
 def unpack_header(row: bytes) -> DirectoryHeader:
     """The header in a directory row."""
     if len(row) != _HEADER_BYTES:
         raise ValueError("not a directory row")
-    parent, next_cookie, entries = _HEADER.unpack(row)
+    parent, next_cookie, entries = _header_in(row)
     return DirectoryHeader(parent, next_cookie, entries)
 
 
 def cookie_key(cookie: int) -> bytes:
     """The key of a cookie row; keys sort as cookies do."""
-    return COOKIE_ROWS + _COOKIE.pack(cookie)
+    return COOKIE_ROWS + _pack_cookie(cookie)
 
 
 def cookie_of(key: bytes) -> int:
@@ -221,7 +226,7 @@ def xattr_key(name: bytes) -> bytes:
 
 def pack_generation(generation: int) -> bytes:
     """The value of the topology object's row."""
-    return _COOKIE.pack(generation)
+    return _pack_cookie(generation)
 
 
 def unpack_generation(row: bytes) -> int:

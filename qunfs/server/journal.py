@@ -36,6 +36,9 @@ _IDENTITY_BYTES: Final = 16
 _RECORD: Final = struct.Struct(">16sQI")
 _CHECKSUM: Final = struct.Struct(">I")
 _PAYLOAD: Final = _RECORD.size + _CHECKSUM.size
+_crc32: Final = zlib.crc32
+_pack_record: Final = _RECORD.pack
+_pack_checksum: Final = _CHECKSUM.pack
 
 
 class Found(NamedTuple):
@@ -61,7 +64,7 @@ class Journal:
         try:
             page = os.pread(self._file, _HEADER_PAGE, 0)
             magic, identity, size, checksum = _HEADER.unpack_from(page.ljust(_HEADER.size, b"\0"))
-            if checksum != zlib.crc32(page[: _HEADER.size - _CHECKSUM.size]) or not magic.startswith(_ANY_MAGIC):
+            if checksum != _crc32(page[: _HEADER.size - _CHECKSUM.size]) or not magic.startswith(_ANY_MAGIC):
                 raise StorageError(f"{path} is damaged")
             if magic != MAGIC:
                 raise OtherRelease(
@@ -111,9 +114,9 @@ class Journal:
         end = self._end + _PAYLOAD + len(payload)
         if end > self._size:
             return False
-        head = _RECORD.pack(self.identity, self.sequence + 1, len(payload))
-        checksum = zlib.crc32(payload, zlib.crc32(head))
-        self._put(b"".join((head, _CHECKSUM.pack(checksum), payload)), self._end)
+        head = _pack_record(self.identity, self.sequence + 1, len(payload))
+        checksum = _crc32(payload, _crc32(head))
+        self._put(b"".join((head, _pack_checksum(checksum), payload)), self._end)
         if self._durable:
             os.fdatasync(self._file)
         self._end = end
@@ -164,7 +167,7 @@ class Journal:
         payload = data[at + _PAYLOAD : at + _PAYLOAD + length]
         if identity != self.identity or len(payload) != length:
             return None
-        checksum = zlib.crc32(payload, zlib.crc32(data[at : at + _RECORD.size]))
+        checksum = _crc32(payload, _crc32(data[at : at + _RECORD.size]))
         return (sequence, payload) if _CHECKSUM.unpack_from(data, at + _RECORD.size)[0] == checksum else None
 
     def _newer(self, data: bytes, at: int, newest: int) -> str | None:
@@ -193,7 +196,7 @@ def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
 
 def _header(magic: bytes, identity: bytes, size: int) -> bytes:
     head = _HEADER.pack(magic, identity, size, 0)[: -_CHECKSUM.size]
-    return head + _CHECKSUM.pack(zlib.crc32(head))
+    return head + _pack_checksum(_crc32(head))
 
 
 def _write(file: int, data: bytes, at: int) -> None:

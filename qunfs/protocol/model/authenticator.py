@@ -23,7 +23,7 @@ from qunfs.protocol.model.recent_cache import Recent
 
 MAC_BYTES: Final = 16
 KEY_BYTES: Final = 32
-_OBJECT: Final = struct.Struct(">Q")
+_ID_BYTES: Final = 8
 _PERSON: Final = b"qunfs-history-2"
 _TAGS_KEPT: Final = 2_048
 """Vectors remembered per replica: a miss costs a few hashes, and memory in use stays in the CPU's caches."""
@@ -68,9 +68,9 @@ class Authenticator:
         self.use(pair_keys)
         above = self._n - server - 1
         first, second = f"{MAC_BYTES}s{MAC_BYTES}x", f"{MAC_BYTES}x{MAC_BYTES}s"
-        self._issued = struct.Struct(second * (server + 1) + first * above)
+        self._issued = struct.Struct(second * (server + 1) + first * above).unpack
         """What this server issues, in the hashes of all pairs: the second half where it has the higher index."""
-        self._awaited = struct.Struct(first * server + second * (above + 1))
+        self._awaited = struct.Struct(first * server + second * (above + 1)).unpack
         self._runs: dict[int, list[tuple[int, int]]] = {}
 
     def use(self, pair_keys: Mapping[int, bytes]) -> None:
@@ -103,14 +103,14 @@ class Authenticator:
         known = self._tags.get(which)
         if known is not None:
             return known
-        text = _OBJECT.pack(obj) + digest
+        text = obj.to_bytes(_ID_BYTES, "big") + digest
         hashes: list[bytes] = []
         for key in self._keyed:
             keyed = _copy(key)
             _update(keyed, text)
             hashes.append(_digest(keyed))
         pairs = b"".join(hashes)
-        made = Tags(b"".join(self._issued.unpack(pairs)), b"".join(self._awaited.unpack(pairs)))
+        made = Tags(b"".join(self._issued(pairs)), b"".join(self._awaited(pairs)))
         self._tags.put(which, made)
         return made
 
@@ -133,7 +133,7 @@ class Authenticator:
         if known is not None:
             return compare_digest(self._expected(known, 1 << issuer), mac)
         keyed = _copy(self._keyed[issuer])
-        _update(keyed, _OBJECT.pack(obj) + history.digest)
+        _update(keyed, obj.to_bytes(_ID_BYTES, "big") + history.digest)
         pair = _digest(keyed)
         return compare_digest(pair[:MAC_BYTES] if issuer < self._server else pair[MAC_BYTES:], mac)
 

@@ -7,12 +7,10 @@ holds it.  Its version is also proven when it is the base of more histories than
 
 import struct
 from collections.abc import Iterable
-from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from qunfs.protocol.model.errors import PeerError
 from qunfs.protocol.model.history import (
-    DIGEST_BYTES,
     ZERO,
     ZERO_TIMESTAMP,
     Candidate,
@@ -22,6 +20,7 @@ from qunfs.protocol.model.history import (
     Segment,
     barrier,
     copy,
+    digest_of,
     method,
     method_wire,
     pack_timestamp,
@@ -35,7 +34,7 @@ OUTLINE: Final = struct.Struct(f">B{SESSION_BYTES}sIHH")
 SHOWN: Final = struct.Struct(">QQI")
 """An object, the bitmap of the servers that share a history, and its length.  An empty view has no servers."""
 _CLIENT_BYTES: Final = 4
-_blake2b: Final = blake2b
+_pack_shown: Final = SHOWN.pack
 
 
 class RequestRefused(PeerError):
@@ -87,9 +86,9 @@ def _shown(sets: tuple[ObjectHistorySet, ...]) -> list[bytes]:
     shown: list[bytes] = []
     for histories in sets:
         if not histories.groups:
-            shown.append(SHOWN.pack(histories.obj, 0, 0))
+            shown.append(_pack_shown(histories.obj, 0, 0))
         for history, mask in histories.groups:
-            shown.append(SHOWN.pack(histories.obj, mask, len(history.wire)))
+            shown.append(_pack_shown(histories.obj, mask, len(history.wire)))
     return shown
 
 
@@ -364,4 +363,4 @@ def _digest(request: Request, lt_co: list[bytes]) -> bytes:
         for history, _ in histories.groups:
             parts.append(history.digest)
     parts += lt_co
-    return _blake2b(b"".join(parts), digest_size=DIGEST_BYTES).digest()
+    return digest_of(b"".join(parts))

@@ -28,11 +28,23 @@ _START: Final = struct.Struct(f">BBQBI{DIGEST_BYTES}s")
 """Code on the wire, number of objects, timestamp."""
 _CONDITION: Final = struct.Struct(f">QQBI{DIGEST_BYTES}s")
 """An object and the timestamp that it is conditioned on."""
-_COUNT: Final = struct.Struct(">H")
 _COUNT_BYTES: Final = 2
 _ID_BYTES: Final = 8
 _RECORDS_CACHED: Final = 4_096
-_blake2b: Final = blake2b
+_pack_lt: Final = _LT.pack
+_lt_at: Final = _LT.unpack_from
+_UNFED: Final = blake2b(digest_size=DIGEST_BYTES)
+"""To copy it costs less than to have the constructor read its arguments."""
+_copy: Final = blake2b.copy
+_update: Final = blake2b.update
+_digest: Final = blake2b.digest
+
+
+def digest_of(data: bytes) -> bytes:
+    """The digest in timestamps and of histories."""
+    state = _copy(_UNFED)
+    _update(state, data)
+    return _digest(state)
 
 
 class LogicalTimestamp(NamedTuple):
@@ -60,12 +72,12 @@ ZERO_TIMESTAMP: Final = LogicalTimestamp(0, 0, 0, bytes(DIGEST_BYTES))
 def pack_timestamp(lt: LogicalTimestamp) -> bytes:
     """The bytes of a timestamp; the function spares the hot path the look-up of the method."""
     time, is_barrier, client, digest = lt
-    return _LT.pack(time, is_barrier, client, digest)
+    return _pack_lt(time, is_barrier, client, digest)
 
 
 def unpack_timestamp(data: bytes, offset: int = 0) -> LogicalTimestamp:
     """The timestamp at an offset of bytes that are known to be long enough."""
-    return new_tuple(LogicalTimestamp, _LT.unpack_from(data, offset))
+    return new_tuple(LogicalTimestamp, _lt_at(data, offset))
 
 
 class Kind(IntEnum):
@@ -150,16 +162,16 @@ class Candidate:
         for i, obj in enumerate(self.objects):
             parts.append(_CONDITION.pack(obj, *self.lt_co[i]))
             if copies or renewed:
-                parts.append(_LT.pack(*self.cur[i]))
+                parts.append(_pack_lt(*self.cur[i]))
             if continues:
-                parts.append(_LT.pack(*self.bot[i]))
+                parts.append(_pack_lt(*self.bot[i]))
         if continues:
-            parts.append(_LT.pack(*self.src))
+            parts.append(_pack_lt(*self.src))
         return b"".join(parts)
 
     def _pack_alone(self) -> bytes:
-        parts = [_START.pack(_COPY_ALONE, len(self.whole), *self.lt), _LT.pack(*self.src)]
-        parts += [_CONDITION.pack(self.objects[0], *self.lt_co[0]), _LT.pack(*self.cur[0])]
+        parts = [_START.pack(_COPY_ALONE, len(self.whole), *self.lt), _pack_lt(*self.src)]
+        parts += [_CONDITION.pack(self.objects[0], *self.lt_co[0]), _pack_lt(*self.cur[0])]
         for place, obj in enumerate(self.whole):
             parts.append(_CONDITION.pack(obj, *self.bot[place]))
         return b"".join(parts)
@@ -287,7 +299,7 @@ class ReplicaHistory:
     def digest(self) -> bytes:
         """32 bytes that stand for the history in timestamps and authenticators."""
         if self._digest is None:
-            self._digest = _blake2b(self.wire, digest_size=DIGEST_BYTES).digest()
+            self._digest = digest_of(self.wire)
         return self._digest
 
     @property
@@ -370,12 +382,12 @@ def _parse_body_untrusted(code: int, count: int, data: bytes, at: int) -> Candid
     currents: list[LogicalTimestamp] = []
     bottoms: list[LogicalTimestamp] = []
     for _ in range(count):
-        obj, *condition = _CONDITION.unpack_from(data, at)
+        obj, time, is_barrier, client, digest = _CONDITION.unpack_from(data, at)
         at += _CONDITION.size
         if objects and obj <= objects[-1]:
             raise MalformedMessage("candidate's objects not in ascending order")
         objects.append(obj)
-        conditions.append(LogicalTimestamp._make(condition))
+        conditions.append(new_tuple(LogicalTimestamp, (time, is_barrier, client, digest)))
         if has_current:
             currents.append(unpack_timestamp(data, at))
             at += LT_BYTES
@@ -427,7 +439,7 @@ def parse_history_untrusted(data: bytes, obj: int, likely: Sequence[Candidate] =
     """
     if len(data) < _COUNT_BYTES:
         raise MalformedMessage("truncated history")
-    (count,) = _COUNT.unpack_from(data)
+    count = data[0] << 8 | data[1]
     if not 1 <= count <= DEFAULT_LIMITS.records_per_history_max:
         raise MalformedMessage(f"history of {count} records")
     records: list[Candidate] = []

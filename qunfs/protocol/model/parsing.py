@@ -74,10 +74,14 @@ _CULLED_MAX: Final = 4_096
 _HISTORIES_CACHED: Final = 4_096
 _OBJECT_END: Final = 1 << 64
 _CLOCK_END: Final = 1 << 63
+_HEADER_BYTES: Final = HEADER.size
 _BODY: Final = BODY_HEADER.size
 _UPDATE_HEAD: Final = struct.Struct(BODY_HEADER.format + OUTLINE.format.removeprefix(">"))
 _UPDATE_FIXED: Final = _UPDATE_HEAD.size
 _SHOWN: Final = SHOWN.size
+_update_head_at: Final = _UPDATE_HEAD.unpack_from
+_shown_at: Final = SHOWN.unpack_from
+_body_header_at: Final = BODY_HEADER.unpack_from
 assert DEFAULT_LIMITS.servers_max == 64, "a bitmap of servers is one word of SHOWN"
 _METHOD: Final = Kind.METHOD
 _UPDATE: Final = int(Type.UPDATE)
@@ -146,7 +150,7 @@ def parse_to_server_untrusted(payload: bytes, client: int, known: Known | None =
     if payload[0] == _UPDATE:
         return _update_untrusted(payload, client, known)
     parse = _TO_SERVER.get(payload[0])
-    if parse is None or len(payload) < HEADER.size:
+    if parse is None or len(payload) < _HEADER_BYTES:
         raise MalformedMessage("not a request")
     return HEADER.unpack_from(payload)[1], parse(_unpack_untrusted(payload[HEADER.size :]))
 
@@ -160,7 +164,7 @@ def _update_untrusted(payload: bytes, client: int, known: Known | None) -> tuple
     views_shown: int
     evidence_shown: int
     try:
-        _, number, length, code, session, told, views_shown, evidence_shown = _UPDATE_HEAD.unpack_from(payload)
+        _, number, length, code, session, told, views_shown, evidence_shown = _update_head_at(payload)
     except struct.error as error:
         raise MalformedMessage("truncated update") from error
     end = _BODY + length
@@ -218,7 +222,7 @@ def _sets_untrusted(
     sets: list[ObjectHistorySet] = []
     below = 0
     while at < end:
-        obj, mask, length = SHOWN.unpack_from(payload, at)
+        obj, mask, length = _shown_at(payload, at)
         wire = payload[wires : wires + length]
         at, wires = at + _SHOWN, wires + length
         if obj == below and sets:
@@ -357,13 +361,13 @@ def parse_reply_untrusted(
 ) -> tuple[int, Reply]:
     """Request number and reply of a server; the arguments are those of the two steps it takes."""
     kind, number, end = reply_head_untrusted(payload)
-    reply = parse_reply_body_untrusted(kind, payload[BODY_HEADER.size : end], objects)
+    reply = parse_reply_body_untrusted(kind, payload[_BODY:end], objects)
     return number, _with_vectors_untrusted(reply, payload[end:], servers * MAC_BYTES)
 
 
 def number_untrusted(payload: bytes) -> int:
     """The request number of a reply, without parsing the rest.  Unpacked by hand, since every reply needs it."""
-    if len(payload) < HEADER.size:
+    if len(payload) < _HEADER_BYTES:
         raise MalformedMessage("unknown message")
     return payload[1] << 24 | payload[2] << 16 | payload[3] << 8 | payload[4]
 
@@ -371,11 +375,11 @@ def number_untrusted(payload: bytes) -> int:
 def reply_head_untrusted(payload: bytes) -> tuple[Type, int, int]:
     """Type and request number of a reply, and where its body ends and its vectors of MACs begin."""
     try:
-        kind, number, length = BODY_HEADER.unpack_from(payload)
+        kind, number, length = _body_header_at(payload)
         known = _TYPES[kind]
     except (struct.error, KeyError) as error:
         raise MalformedMessage("unknown message") from error
-    end = BODY_HEADER.size + length
+    end = _BODY + length
     if not length or end > len(payload):
         raise MalformedMessage("truncated reply")
     return known, number, end

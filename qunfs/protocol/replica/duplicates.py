@@ -43,19 +43,22 @@ storage format 4 or earlier the second is a logical time, which is not negative.
 _HEAD_BYTES: Final = _HEAD.size
 _STAMP: Final = struct.Struct(">Q")
 _UNSTAMPED: Final = -1
+_head_of: Final = _HEAD.unpack_from
+_pack_head: Final = _HEAD.pack
+_pack_client: Final = _CLIENT.pack
 
 _Rows = list[tuple[bytes, bytes]]
 
 
 def key_of(client: int, session: bytes) -> bytes:
     """Each session of each client has its own entry."""
-    return _ENTRIES + _CLIENT.pack(client) + session
+    return _ENTRIES + _pack_client(client) + session
 
 
 def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operation) -> tuple[Code, bytes] | None:
     """The outcome of an update that has run, is overtaken or may be forgotten; None for one that is new."""
     if entry is not None:
-        last: int = _HEAD.unpack_from(entry)[0]
+        last: int = _head_of(entry)[0]
         if last == operation.sequence:
             return Code.OK, entry[_HEAD_BYTES:]
         return (Code.STALE, b"") if last > operation.sequence else None
@@ -85,17 +88,17 @@ def outdated_bytes(home: ObjectView, now_ns: int) -> int:
 
 
 def _entry(sequence: int, stamp: int, lasting: bool, answer: bytes) -> bytes:
-    return _HEAD.pack(sequence, ~(stamp * 2 + int(lasting))) + answer
+    return _pack_head(sequence, ~(stamp * 2 + int(lasting))) + answer
 
 
 def _stamp_of(entry: bytes) -> int:
-    word: int = _HEAD.unpack_from(entry)[1]
+    word: int = _head_of(entry)[1]
     return ~word // 2 if word < 0 else _UNSTAMPED
 
 
 def _is_lasting(entry: bytes) -> bool:
     """An unstamped entry does not say; it is if its answer is a chain's: a small count and a digest of 16 bytes."""
-    word: int = _HEAD.unpack_from(entry)[1]
+    word: int = _head_of(entry)[1]
     if word < 0:
         return ~word % 2 == 1
     return entry.startswith(b"\x93", _HEAD_BYTES) and entry.startswith(b"\xc4\x10", _HEAD_BYTES + 2)
@@ -128,7 +131,7 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
         rows = [*islice(home.scan(own, _AFTER_ENTRIES), SWEPT_MAX), *[row for row in rows if row[0] < own]][:SWEPT_MAX]
     for key, entry in rows:
         if _stamp_of(entry) == _UNSTAMPED:
-            home.put(key, _entry(_HEAD.unpack_from(entry)[0], now, _is_lasting(entry), entry[_HEAD_BYTES:]))
+            home.put(key, _entry(_head_of(entry)[0], now, _is_lasting(entry), entry[_HEAD_BYTES:]))
         elif key != own and _is_old(entry, now):
             _drop(home, key, entry)
     return len(rows)

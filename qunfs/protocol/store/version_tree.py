@@ -14,7 +14,7 @@ from typing import Final
 
 import msgpack
 
-from qunfs.protocol.model.history import LT_BYTES, LogicalTimestamp, unpack_timestamp
+from qunfs.protocol.model.history import LT_BYTES, LogicalTimestamp, pack_timestamp, unpack_timestamp
 from qunfs.protocol.store.interface import Changes, FlatChanges
 
 _LENGTH: Final = Struct(">I")
@@ -22,7 +22,10 @@ _ANSWER: Final = LT_BYTES + _LENGTH.size
 _ELSEWHERE: Final = 1 << 31
 """Added to the length of an answer of which the record has only the place in its changes."""
 _REFERENCE: Final = Struct(">II")
+_REFERENCE_BYTES: Final = _REFERENCE.size
 _pack: Final = msgpack.Packer().pack
+_pack_length: Final = _LENGTH.pack
+_pack_reference: Final = _REFERENCE.pack
 HEAVY_BYTES: Final = 16 * 1024
 """Records whose changes are longer than this are cut down when these stop meaning anything."""
 
@@ -55,12 +58,12 @@ def flattened(changes: Changes) -> FlatChanges:
 def pack_record(parent: bytes, answer: bytes, changes: FlatChanges) -> bytes:
     """A version's stored form; the parent as packed timestamp."""
     length = len(answer)
-    if length > _REFERENCE.size:
+    if length > _REFERENCE_BYTES:
         for at in range(len(changes) - 1, 0, -3):
             value = changes[at]
             if value is not None and len(value) >= length and value.endswith(answer):
-                return b"".join((parent, _REFERENCE.pack(_ELSEWHERE + length, at), _pack(changes)))
-    return b"".join((parent, _LENGTH.pack(length), answer, _pack(changes)))
+                return b"".join((parent, _pack_reference(_ELSEWHERE + length, at), _pack(changes)))
+    return b"".join((parent, _pack_length(length), answer, _pack(changes)))
 
 
 def record_parent(record: bytes) -> LogicalTimestamp:
@@ -85,7 +88,7 @@ def record_changes(record: bytes) -> Changes:
 
 def _changes_start(record: bytes) -> int:
     length: int = _LENGTH.unpack_from(record, LT_BYTES)[0]
-    return _ANSWER + length if length < _ELSEWHERE else LT_BYTES + _REFERENCE.size
+    return _ANSWER + length if length < _ELSEWHERE else LT_BYTES + _REFERENCE_BYTES
 
 
 class Version:
@@ -95,7 +98,7 @@ class Version:
 
     def __init__(self, lt: LogicalTimestamp, parent: "Version | None" = None) -> None:
         self.lt: Final = lt
-        self.wire: Final = lt.pack()
+        self.wire: Final = pack_timestamp(lt)
         self.record: bytes | None = None
         """Its record, while that waits to be stored."""
         self.stored = False

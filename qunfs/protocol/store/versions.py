@@ -101,6 +101,8 @@ _FETCHED_FOR: Final = 10_000
 _UNNEEDED_GROUNDS_MAX: Final = 1
 """How many states that were fetched, and that no history stands on, an object keeps apart beside the newest."""
 _ZERO_KIND: Final = Kind.ZERO
+_pack_length: Final = LENGTH.pack
+_pack_kept: Final = KEPT.pack
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -291,7 +293,7 @@ class VersionStore(Forgetting):
         known.added, known.redo = version, redo
         record = version.record
         assert record is not None
-        self._calls += (known.record_prefix, version.wire, LENGTH.pack(len(record)), record)
+        self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
         self._count_in(known, version)
         if len(tree.held) - known.recorded > self._kept_max + 1:  # the one just added does not count
             self._collect(known, version)
@@ -337,7 +339,7 @@ class VersionStore(Forgetting):
             known = self._load(obj, making=True)
         tree, old = known.tree, known.head
         known.take(history)
-        self._calls += (known.header_key, LENGTH.pack(len(history.wire)), history.wire)
+        self._calls += (known.header_key, _pack_length(len(history.wire)), history.wire)
         if not known.dirty:
             self._mark_dirty(known)
         if known.head is not old:
@@ -487,7 +489,7 @@ class VersionStore(Forgetting):
             self.checkpoint()
         elif not self._calls:
             return
-        elif self._rows.append(b"".join([KEPT.pack(self._kept_max), *self._calls]), self._waiting):
+        elif self._rows.append(b"".join([_pack_kept(self._kept_max), *self._calls]), self._waiting):
             self._calls = []
         else:
             self.checkpoint()
