@@ -1,17 +1,20 @@
 """A run in which programs on three front ends lock two files, while holders get into trouble (testing.md)."""
 
+import contextlib
 import itertools
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from qunfs.locks.claims import Claim, Claims
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.replica.admission import Rights, Squash
-from tests.simulation.files import CRED, FilesWorld
+from tests.simulation.files import CRED, Core, FilesWorld
 from tests.simulation.locks_clients import ALICE, BOB, Site
 from tests.simulation.locks_oracles import CELLS, LockOracles, LocksJournal
 from tests.simulation.locks_rogue import DEEDS, MALLORY, Intruder
@@ -120,6 +123,8 @@ class LocksWorld(FilesWorld):
                 self._trouble(self.chance.choice(TROUBLES))
             else:
                 self._step()
+        if self.plan.seed % 9 == 0:
+            self._break_by_hand()
         self._drain()
         self._sum_up()
 
@@ -184,6 +189,28 @@ class LocksWorld(FilesWorld):
         self._pass(seconds - 0.5)
         if chance.random() < 0.5:
             site.run(self._lock(lock), chance.choice(HOWS), chance.choice((0.01, 3.0)))
+        self._pass(1.0)
+
+    def _break_by_hand(self) -> None:
+        """The holder commits before it has heard of that, so only the replicas can stop it."""
+        site, other = self.sites[:2]
+        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+
+        async def commit() -> None:
+            with contextlib.suppress(OSError, OutcomeUnknown):
+                await site.cache.commit(lock.obj)
+
+        async def revoke(name: bytes) -> None:
+            self.journal.forced.add(name)
+            await Claims(Core(), other.address.index).revoke(lock.obj, Claim(name), ALICE)
+            self.clock.after(0, lambda: site.begin(commit))
+
+        site.run(lock, "wait", 3.0)
+        self._await_grant(lock)
+        self._pass(0.5)
+        for attempt in self.journal.held():
+            if attempt.lock is lock:
+                other.begin(partial(revoke, attempt.claim))
         self._pass(1.0)
 
     def _strike(self, site: Site, trouble: str, seconds: float) -> Site:
