@@ -33,8 +33,8 @@ def _tolerance(table: Table, measure: Measure, levels: list[Level]) -> str:
     first, *others = levels
     if not others:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
-        unit = "transactions" if measure is POSTMARK else "updates"
-        return f"At {first.name}, with all servers healthy, {_subject(measure)} reaches {rate} {unit} a second."
+        done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
+        return f"At {first.name}, with all servers healthy, {done} a second."
     ends = list(dict.fromkeys((others[0], others[-1])))
     speeds = " and ".join(f"{_change(table, measure, (one, HEALTHY), (first, HEALTHY))} at {one.name}" for one in ends)
     told = f"With all servers healthy, {_subject(measure)} is {speeds}, compared with {first.name}"

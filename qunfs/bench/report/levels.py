@@ -163,7 +163,8 @@ class Table:
             few, many = (counted(self.of(one)[0]["clients"], "client") for one in (LATENCY, THROUGHPUT))
             lines.append(f"Latency: the median time of an update, with {few}. Throughput: updates by {many}.")
         what = "PostMark's transactions" if self.waits is POSTMARK else "those updates"
-        lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one. Faults strike during the run.")
+        strikes = " Faults strike during the run." * any(fault != HEALTHY for _, fault, _ in self.records)
+        lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.{strikes}")
         lines.append(self._spread())
         if any(one["disturbed"] for one in self.records.values()):
             lines.append("* Disturbed: other programs used more than 5% of the processors.")

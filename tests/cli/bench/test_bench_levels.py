@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.replicas import observed, running
 from qunfs.bench.harness.runs import Timing
 from qunfs.bench.levels import turns
 from qunfs.bench.levels.faults import Faults
@@ -65,14 +65,35 @@ def test_a_fault_that_met_no_work_gives_no_result(place):
         assert all(servers.pids())
 
 
-def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(turns, "QUICK", turns.Plan(Timing(1.0, 0.1, 2, 1), (20, 100), clients=(1,)))
-    words = ["-b", "0", "-t", "0,1", "--quick", "--out", str(tmp_path), "--in", str(place)]
-    monkeypatch.setattr(sys, "argv", ["qunfs", "bench", "compare", *words])
+def compare(monkeypatch, plan, *words):
+    monkeypatch.setattr(turns, "QUICK", plan)
+    monkeypatch.setattr(sys, "argv", ["qunfs", "bench", "compare", "--quick", *map(str, words)])
     with pytest.raises(SystemExit) as ended:
         program.main()
     assert not ended.value.code
+
+
+@needs_fuse
+def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp_path, monkeypatch):
+    plan, outs = turns.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,)), [tmp_path / "0", tmp_path / "1"]
+    for t, out in enumerate(outs):
+        with temporary_replicas(0, "sync", place, t=t) as system:
+            before = running(system)
+            compare(monkeypatch, plan, "--cluster", system.cluster.directory, "--out", out, "--in", place)
+            assert running(system) == before
+    (outs[1] / "cut.json").write_text((outs[1] / "levels.json").read_text()[:1500])
+    ended = bench("report", *outs)
+    assert (ended.returncode, ended.stderr.count("cut.json")) == (0, 1)
+    top = (outs[0] / "report.html").read_text().partition("<details")[0]
+    assert top.count("<table") == 1
+    assert "Going from b=0 (" in top
+    assert "No server died or lied" in ended.stdout
+
+
+def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    plan = turns.Plan(Timing(1.0, 0.1, 2, 1), (20, 100), clients=(1,))
+    compare(monkeypatch, plan, "-b", 0, "-t", "0,1", "--out", tmp_path, "--in", place)
     assert "PostMark was not run: " in capsys.readouterr().out
     assert "PostMark was not run: " in (tmp_path / "report.html").read_text()
     found = json.loads((tmp_path / "levels.json").read_text())["results"]
