@@ -2,8 +2,8 @@
 
 from unittest.mock import ANY
 
-from qunfs.locks import keeper
 from qunfs.locks.keeper import Keeper
+from qunfs.locks.surroundings import Moment
 from qunfs.objects import annex, locks
 from qunfs.vfs.locking import FileLocks
 from tests.mutants.mutant import mutant
@@ -130,7 +130,7 @@ def annexes_begin_empty() -> None:
 @mutant("6: and its burial", WHERE, f"{REMOVED}::test_a_lock_outlasts_the_burial_of_its_file")
 def claims_are_never_renewed() -> None:
     """An hour after the removal, another gets the lock too."""
-    keeper.RENEW_S = 1e9
+    returns(Moment.is_within, True, inside=Keeper._step)
 
 
 @mutant("6: a revocation is not forgotten", WHERE, f"{REMOVED}::test_a_revoked_claim_does_not_come_back")
