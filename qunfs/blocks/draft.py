@@ -101,6 +101,16 @@ class Draft:
                 for data in parts:
                     self._put(offset, data)
 
+    def go_back(self, earlier: "Draft") -> None:
+        """The base was made of an earlier draft without appends, and is void: have those writes come before these."""
+        steps = [*runs_of(earlier._patches), *(self._steps or runs_of(self._patches))]
+        self.begin_at(earlier.base)
+        for offset, data in steps:
+            if offset is None:
+                self.append(data)
+            else:
+                self.write(offset, data)
+
     async def read(self, offset: int, count: int) -> bytes:
         """Bytes from an offset; fewer only at the end.  Raises OSError."""
         base, patches = self.base, self._patches

@@ -53,7 +53,7 @@ class Announcing:
         if replaces and (self._store.syncing.is_unsynced(obj) or (file and file.dirty and file.local.fd is not None)):
             with self._files.using(obj) as used:
                 await (self._store.sync(obj) if used.local.fd is None else self._layer.sync(used))
-        if (file := self._files.find(obj)) is not None and file.dirty:
+        if (file := self._files.find(obj)) is not None and file.needs_report:
             with self._files.using(obj):
                 await self._layer.report(file)
         await self._notes.require_whole(obj, who)

@@ -84,7 +84,7 @@ class Gathering:
         """Where a commit of so many bytes is likely to be queued.  By default only a file's first one is."""
         if self._client is None or self.outbox is None or not self.lease_on(obj):
             return None
-        if self.joins_changes and not (is_empty and obj in self._client.holder.deferred):
+        if self.joins_changes and (not is_empty or obj not in self._client.holder.deferred or obj in self.spared):
             return None
         return self.outbox if self.outbox.has_room(size) else None
 
@@ -135,9 +135,10 @@ class Gathering:
             await self._client.flush()
 
     async def sync(self) -> None:
-        """The same, and EIO if they have refused some of it since the last call."""
+        """The same, and EIO if they have refused some of it for which no call had failed when this one began."""
+        reported = self._reported
         await self.flush()
-        if self.untold:
+        if self.refused != reported:
             self._reported = self.refused
             raise StatusError(nfsstat3.NFS3ERR_IO)
 

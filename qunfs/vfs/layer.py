@@ -84,19 +84,24 @@ class FileLayer:
 
     def _commit_refused(self, obj: int) -> None:
         """A queued one.  Unless its blocks were refused, the file has another writer's bytes, and those are whole."""
-        self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
-        if self._replication is not None and obj in self._gathering.unstored:
-            self._replication.nursery.start_soon(self._note_unstored, obj)
-        file = self._files.find(obj)
-        if file is not None and file.replicated is not None and not file.removed:
-            file.replicated.root_ctime = 0  # so the true root is followed, although it may be older
-            file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
+        file, unstored = self._files.find(obj), self._gathering.unstored.pop(obj, None)
+        if file is not None and (state := file.replicated) is not None and not file.removed:
+            state.root_ctime = 0  # so the true root is followed, although it may be older
             self._kernel.misplaced(file)
+            if state.queued is not None:  # nothing is lost: the writes are committed like any others
+                state.draft.go_back(state.queued)
+                state.queued = None
+                if not file.dirty:  # or a commit that waits behind this one takes them along
+                    file.note_change(file.writer, self._files.now_ns())
+                return
+            file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
+        self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
+        if self._replication is not None and unstored is not None:
+            self._replication.nursery.start_soon(self._note_unstored, obj, *unstored)
 
-    async def _note_unstored(self, obj: int) -> None:
-        if (why := self._gathering.unstored.get(obj)) is not None and self._files.losses.has(obj):
-            await self._notes.leave(obj, *why)
-            self._gathering.unstored.pop(obj, None)
+    async def _note_unstored(self, obj: int, who: Credentials, error: Exception) -> None:
+        if self._files.losses.has(obj):
+            await self._notes.leave(obj, who, error)
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""
@@ -339,6 +344,10 @@ class FileLayer:
                 if not self._files.is_here(file.known):
                     file.appended_from = None
                 await report_whole(file, self._reports)
+        if file.replicated is not None and file.replicated.queued is not None:
+            await self._gathering.flush()
+            if file.dirty:  # it may have been refused
+                await report_whole(file, self._reports)
         if file.object in self._notes.own:
             await self._take_note_back(file)
 
@@ -378,7 +387,6 @@ class FileLayer:
                     raise
                 if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
                     await gathering.flush()
-                await self._note_unstored(file.object)
         if handle.writes:
             refused, handle.refused = handle.refused, gathering.refused
             if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:
@@ -421,7 +429,7 @@ class FileLayer:
     async def release(self, handle: Handle) -> None:
         """The last descriptor of a handle was closed."""
         try:
-            if handle.file.dirty:
+            if handle.file.needs_report:
                 await self.report(handle.file)
         except _FAILURES as error:
             if handle.file.handles == 1:  # or the next release tries again

@@ -85,6 +85,8 @@ class ReplicatedState:
     """While the last append may be only a part of what a program has written at once."""
     has_returned: Callable[[], bool] = bool
     """Whether that write is known to be over."""
+    queued: Draft | None = field(default=None, kw_only=True)
+    """Without write-back: the draft of a queued commit, until the replicas have taken that."""
 
 
 @dataclass(eq=False, slots=True)
@@ -145,6 +147,11 @@ class OpenFile:
     def draft(self) -> Draft | None:
         """Its replicated contents, if it has any."""
         return None if self.replicated is None else self.replicated.draft
+
+    @property
+    def needs_report(self) -> bool:
+        """Whether it is dirty, or may become so without another write."""
+        return self.dirty or (self.replicated is not None and self.replicated.queued is not None)
 
     @property
     def size(self) -> int:

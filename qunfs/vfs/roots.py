@@ -1,6 +1,7 @@
 """The roots of open files: following what others commit, and committing on top of it (docs/internals/file-layer.md)."""
 
 import contextlib
+import copy
 import errno
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -157,6 +158,9 @@ class Roots:
             return False
         if status is not nfsstat3.NFS3_OK or wcc.after is None:
             return False
+        if self._files.gathering.joins_changes:
+            state.queued = copy.copy(draft)
+            self._files.gathering.afterwards(file.object, partial(setattr, state, "queued", None))
         self._committed(file, version, wcc.after, asked)
         return True
 

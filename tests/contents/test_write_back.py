@@ -33,6 +33,11 @@ def other(site):
     return site.mount(ASKING)
 
 
+@pytest.fixture(scope="module")
+def plain(site):
+    return site.mount(lingers=True)
+
+
 @pytest.fixture
 def here(holder):
     """A delegated directory with a file that the replicas know."""
@@ -115,17 +120,42 @@ def test_nothing_is_queued_under_a_lock(holder, other, here):
     assert carried(holder)
 
 
-def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site, other):
-    mount = site.mount(lingers=True)
-    path = mount.delegated() / "unpacked"
+def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site, plain, other):
+    path = plain.delegated() / "unpacked"
     with path.open("wb", 0) as file:
         file.write(b"text")
         with without_blocks(site):
             os.utime(file.fileno(), (5, 6))
             os.fchmod(file.fileno(), 0o640)
-        assert carried(mount)
+        assert carried(plain)
     found = other.view(path).stat()
     assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)
+
+
+@pytest.mark.parametrize("then", ["close", "write", "append", "rename"])
+def test_by_default_the_writes_of_an_overtaken_commit_are_merged(plain, other, then):
+    path = plain.delegated() / "unpacked"
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT)
+    os.write(fd, b"mine")
+    os.utime(fd, (5, 6))
+    assert carried(plain)
+    if then == "write":
+        os.pwrite(fd, b"N", 2)
+    elif then == "append":
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND)
+        os.write(fd, b"!")
+    with stopped(plain.process.pid):
+        other.view(path).write_text("their own")
+    if then == "rename":
+        path = path.rename(path.with_name("renamed"))
+        assert other.view(path).read_text() == "miner own"
+    with refused(errno.EIO):  # for the times
+        os.close(fd)
+    with refused(errno.EIO):
+        fsync(path)
+    merged = {"write": "miNer own", "append": "miner own!"}.get(then, "miner own")
+    assert (other.view(path).read_text(), path.read_text()) == (merged, merged)
+    path.rename(path.with_name("whole"))
 
 
 def test_no_mount_renames_a_file_whose_blocks_were_refused(site, holder, other, here):
@@ -133,6 +163,7 @@ def test_no_mount_renames_a_file_whose_blocks_were_refused(site, holder, other, 
     (here / "tmp").write_text("new, and never stored")
     with lying(site.cluster, 0, "full"), refused(errno.EIO):
         fsync(here)
+    assert (here / "tmp").read_text() == ""
     (here / "later").touch()
     fsync(here)
     (other.view(here) / "later").unlink()  # by then the note is there

@@ -1,5 +1,6 @@
 """Gathered commits and their blocks (docs/internals/file-layer.md, "Queued commits")."""
 
+import copy
 import errno
 import math
 from dataclasses import replace
@@ -7,7 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
+from qunfs.blocks.draft import Draft
 from qunfs.blocks.vault import Batch, Vault
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, parse_answer, query_call
@@ -16,6 +19,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs import outbox
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.gathering import Gathering
 from tests.contents.conftest import SEAL, Blocks
 from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
 from tests.delegation.stage import Actor, Stage
@@ -169,6 +174,39 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
     successor.flush()
     assert successor.do(stat(FILE)).ok
     assert successor.log
+
+
+async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks, store) -> None:
+    sent = trio.Event()
+    gathering = Gathering(SimpleNamespace(holder=holder.client, flush=sent.wait))
+
+    async def sync() -> None:
+        with pytest.raises(StatusError):
+            await gathering.sync()
+
+    blocks.is_full = True
+    gather(holder, NEW, b"bad")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sync)
+        nursery.start_soon(sync)
+        await trio.testing.wait_all_tasks_blocked()
+        await store(holder)
+        holder.flush()
+        sent.set()
+    await gathering.sync()
+
+
+async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
+    draft, theirs = Draft(Vault(blocks, SEAL)), Draft(Vault(blocks, SEAL))
+    draft.write(0, b"mine")
+    earlier = copy.copy(draft)
+    draft.begin_at((await draft.seal())[0])
+    draft.write(2, b"N")
+    draft.append(b"!")
+    draft.go_back(earlier)
+    theirs.write(0, b"their own")
+    draft.rebase(await theirs.store())
+    assert await draft.read(0, 99) == b"miNer own!"
 
 
 def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None:

@@ -13,7 +13,7 @@ from qunfs.vfs.journal import NAME, JournalFile
 from tests.fuse.samples import SEALED
 
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
-WITH_BLOCKS = Path(__file__).with_name("journal-6b6717a-sealed").read_bytes()
+WITH_BLOCKS = Path(__file__).with_name("journal-2b3e958-sealed").read_bytes()
 METHODS = ["dir.create", "attr.setattr", "dir.rename", "dir.symlink", "dir.mkdir", "dir.rmdir"]
 OF_THIS_BOOT = b"qunfs mount journal 1 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
 
