@@ -110,6 +110,7 @@ TIERS: Final = {
     "fsck/test_cluster.py::test_faults_are_found_and_repaired": FULL,
     "fuse/test_delegations.py": FULL,
     "fuse/test_delegations.py::test_the_holder_opens_by_the_present_names": LONG,
+    "fuse/test_direct_writes.py::test_followers_read_no_zeros_while_many_pages_are_dropped": LONG,
     "fuse/test_far.py": LONG,
     "fuse/test_full_disk.py": FULL,
     "fuse/test_held.py": FULL,

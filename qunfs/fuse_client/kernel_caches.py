@@ -54,6 +54,8 @@ class KernelCaches(Kernel):
         """Files that have grown without the kernel, until it is told of their attributes."""
         self._emptied: set[int] = set()
         """Files that it takes for empty, while it is not known whether they are going to be."""
+        self.outdated: list[int] = []
+        """Files of which it has pages that lack a direct write.  It must not take their new size before those go."""
         self._paged: OrderedDict[int, Version] = OrderedDict()
         """The version of which the kernel has pages, where it is certain that it has no others."""
 
@@ -76,6 +78,8 @@ class KernelCaches(Kernel):
 
     def answered(self, obj: int, size: int, /) -> None:
         self._longer.discard(obj)
+        if obj in self.outdated:
+            self.invalidate(obj)  # so that it ignores the answer
         if not self._shared:
             return
         had, file = self._sizes.get(obj), self.files.find(obj)

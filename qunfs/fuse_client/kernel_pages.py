@@ -75,8 +75,12 @@ class KernelPages:
 
     async def drop_for(self, handle: Handle) -> None:
         """The same as :meth:`refresh` for local contents, while the handle's program waits."""
-        with self._kernel.waiting(handle):
-            await self._drop(handle.file)
+        self._kernel.outdated.append(handle.file.object)
+        try:
+            with self._kernel.waiting(handle):
+                await self._drop(handle.file)
+        finally:
+            self._kernel.outdated.remove(handle.file.object)
 
     async def _drop(self, file: OpenFile, *then: bytes) -> None:
         self._kernel.invalidate(file.object)

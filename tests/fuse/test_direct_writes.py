@@ -2,6 +2,8 @@
 
 import mmap
 import os
+import subprocess
+import sys
 import threading
 from types import SimpleNamespace
 
@@ -11,6 +13,15 @@ from qunfs.fuse_client.direct_writes import DirectWrites
 from qunfs.vfs.open_file import OpenFile
 
 ROUNDS = 150
+FOLLOWER = """
+import os, sys
+input()
+fd, start, zeros, tail = os.open(sys.argv[1], os.O_RDONLY), int(sys.argv[2]), 0, b""
+while not tail.endswith(b"!"):
+    tail = os.pread(fd, 100, start)
+    zeros += tail.count(0)
+print(zeros)
+"""
 
 
 def created(path):
@@ -41,6 +52,26 @@ def test_a_follower_reads_no_zeros(m):
     with created(m / "log") as writer, (m / "log").open("rb", buffering=0) as reader:
         beside(lambda: [writer.write(line) for line in lines], lambda: seen.append(reader.read()))
     assert b"".join(seen) == b"".join(lines)
+
+
+def test_followers_read_no_zeros_while_many_pages_are_dropped(m):
+    """One of them asks for the size meanwhile, and the others still have the last page."""
+    start = 32 * 1024 * 1024
+    command = [sys.executable, "-S", "-c", FOLLOWER, m / "log", str(start)]
+    followers = [subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) for _ in range(3)]
+    try:  # they start first: a fork would flush the file while it keeps the namespace's thread from answering
+        with created(m / "log") as writer, (m / "log").open("rb", buffering=0) as reader:
+            writer.seek(start)
+            for follower in followers:
+                os.write(follower.stdin.fileno(), b"\n")
+            for byte in b"x" * 30 + b"!":
+                os.pread(reader.fileno(), start, 0)
+                writer.write(bytes([byte]))
+        assert [follower.communicate()[0] for follower in followers] == [b"0\n"] * 3
+    finally:
+        for follower in followers:
+            follower.kill()
+            follower.wait()
 
 
 def test_a_mapping_and_the_writer_share_a_page(m):
