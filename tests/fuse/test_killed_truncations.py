@@ -1,6 +1,7 @@
 """Truncations during which the mount's process is killed: they have happened or not, as the attribute object says."""
 
 import contextlib
+import errno
 import os
 import random
 import threading
@@ -229,13 +230,18 @@ async def test_one_that_is_refused_changes_nothing(machine):
 
 
 async def test_an_end_to_cut_off_stays_while_the_disk_is_read_only(machine, monkeypatch):
+    def open_to_read(path, flags, *more, truly=os.open, **named):
+        if flags & os.O_ACCMODE != os.O_RDONLY:
+            raise OSError(errno.EROFS, "read-only")
+        return truly(path, flags, *more, **named)
+
     obj = await machine.make()
     machine.service.dies = "after"
     with pytest.raises(Killed):
         await machine.truncate(obj, 4)
     machine.mount()
     with monkeypatch.context() as patched:
-        patched.setattr(machine.store, "open", lambda obj: os.open(machine.store._path(obj), os.O_RDONLY))
+        patched.setattr(os, "open", open_to_read)
         fh = await machine.open(obj)
         assert (await machine.handlers.getattr(obj, USER)).st_size == 4
         with pytest.raises(pyfuse3.FUSEError):
