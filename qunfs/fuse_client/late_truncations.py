@@ -53,20 +53,23 @@ class LateTruncations:
 
     def due(self, inode: int, thread: int) -> Handle | None:
         """The handle of a thread that is still in its open."""
-        for handle in reversed(self._due):
+        for handle in self._due:
             if handle.file.object == inode and handle.thread == thread:
                 return handle
         return None
 
     async def truncate(self, handle: Handle, who: Credentials) -> None:
+        """It serves all opens that are under way for the handle's thread: 0 stands for many, and any may be asking."""
         file, was_removed = handle.file, handle.file.removed
+        served = [each for each in self._due if each.file is file and each.thread == handle.thread]
         await self._layer.truncate(file, sattr3(size=0), who)
         if file.removed and not was_removed:  # the name may be another file's by now
             raise pyfuse3.FUSEError(errno.ESTALE)
-        self.end(handle, is_emptied=True)
+        for each in served:
+            self.end(each, is_emptied=True)
 
     def require_done(self, handle: Handle) -> None:
-        """A program has got the handle."""
+        """A program writes to the handle, or closes it."""
         if handle in self._due:
             log.error("this kernel has let an open with O_TRUNC succeed without asking for %s", CAPABILITIES.decode())
             raise pyfuse3.FUSEError(errno.EIO)

@@ -377,6 +377,7 @@ class QunfsOperations(pyfuse3.Operations):
     def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
         handle = self._handles[fh]
         handle.caller = current.thread
+        self._truncations.require_done(handle)
         if handle.file.replicated is None:
             appends = self._kernel.is_append(handle.file, off, current.flags)
             if current.mapped:

@@ -4,15 +4,27 @@ import ctypes
 import errno
 import mmap
 import os
+import random
 import struct
+from contextlib import closing
+from types import SimpleNamespace
 
+import pyfuse3
 import pytest
 
+from qunfs.fuse_client.late_truncations import CAPABILITIES
+from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
+from qunfs.vfs.contents import ContentStore
 from tests.fuse.conftest import as_user, in_child, refused
+from tests.fuse.namespace import SERVERS, new_core
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 CREATE_RULESET, RESTRICT_SELF, NO_NEW_PRIVS = 444, 446, 38
 WRITE_FILE, TRUNCATE = 1 << 1, 1 << 14
+OUTSIDE = SimpleNamespace(uid=0, gid=0, pid=0, umask=0)
+"""Any caller outside the mount's pid namespace."""
 
 
 needs_landlock = pytest.mark.skipif(
@@ -95,3 +107,33 @@ def test_a_truncation_that_the_replicas_refuse_fails_the_open(mounter, namespace
     (one.path / "f").chmod(0o644)
     as_user(1000, refused_open)
     assert (late.path / "f").read_bytes() == b"precious"
+
+
+@pytest.fixture
+async def unmounted(tmp_path):
+    """The handlers, and a file that has bytes."""
+    with closing(ContentStore(tmp_path)) as store:
+        operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
+        opened, entry = await operations.create(ROOT, b"f", 0o100644, os.O_RDWR, OUTSIDE)
+        await operations.write(opened.fh, 0, b"old text")
+        await operations.release(opened.fh)
+        yield operations, entry.st_ino
+
+
+@pytest.mark.parametrize("first", [0, 1])
+async def test_callers_that_cannot_be_told_apart_truncate_at_once(unmounted, first):
+    operations, inode = unmounted
+    opens = [await operations.open(inode, os.O_RDWR | os.O_TRUNC, OUTSIDE) for _ in range(2)]
+    await operations.removexattr(inode, CAPABILITIES, OUTSIDE)
+    await operations.write(opens[first].fh, 0, b"new")
+    await operations.flush(opens[first].fh)
+    assert await operations.read(opens[first].fh, 0, 100) == b"new"
+
+
+async def test_nothing_is_written_over_old_bytes_if_the_kernel_has_left_its_last_step_out(unmounted):
+    operations, inode = unmounted
+    opened = await operations.open(inode, os.O_WRONLY | os.O_TRUNC, OUTSIDE)
+    for request in (operations.write(opened.fh, 0, b"new"), operations.flush(opened.fh)):
+        with pytest.raises(pyfuse3.FUSEError) as raised:
+            await request
+        assert raised.value.errno == errno.EIO
