@@ -59,7 +59,8 @@ class Part:
             return False
         if call := call_of(self.thread):
             return call.split()[0] in _WRITES
-        return arrived < last.answered + NEXT_PART_S
+        is_of_io_uring = read_proc(f"/proc/{self.thread}/comm").startswith(b"iou-")
+        return not is_of_io_uring and arrived < last.answered + NEXT_PART_S
 
 
 def _writes_of(thread: int) -> bytes:

@@ -15,6 +15,7 @@ from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs import appending, replicated
+from qunfs.vfs.appending import note_append
 from tests.contents.conftest import ALICE
 
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -158,6 +159,17 @@ async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(auto
     for _ in range(2):
         assert await append(bytes(300)) == 300
         await one.io.report(log.file)
+
+
+async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
+    """A mount that is not root's may see no system calls."""
+    one, thread.call = mount(), b""
+    monkeypatch.setattr(append_calls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
+    log, append = await appender_of(one)
+    for _ in range(2):
+        assert await append(bytes(300)) == 300
+        note_append(log.file, False)
+        await one.io.fsync(log)
 
 
 async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mount, nursery, told, thread):
