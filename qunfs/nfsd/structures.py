@@ -3,7 +3,7 @@
 import struct
 from typing import Final
 
-from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how, wcc_data
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, sattr3, time_how, wcc_data
 from qunfs.nfsd.xdr import FALSE, TRUE, Reader
 from qunfs.objects.attributes import ID_MAX
 
@@ -62,7 +62,8 @@ def pack_fattr(attributes: fattr3, fsid: int) -> bytes:
     """fattr3."""
     a = attributes
     times = (*_time(a.atime), *_time(a.mtime), *_time(a.ctime))
-    return _FATTR.pack(a.type, a.mode, max(a.nlink, 0), a.uid, a.gid, a.size, a.used, *a.rdev, fsid, a.fileid, *times)
+    rdev = (0, 0) if a.type is ftype3.NF3REG else a.rdev  # a file has its notes there
+    return _FATTR.pack(a.type, a.mode, max(a.nlink, 0), a.uid, a.gid, a.size, a.used, *rdev, fsid, a.fileid, *times)
 
 
 def pack_post_op(attributes: fattr3 | None, fsid: int) -> bytes:

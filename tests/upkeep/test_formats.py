@@ -5,6 +5,9 @@ import trio
 
 from qunfs.driver.registers import open_registers
 from qunfs.dump.lines import Broken, pack_line, parse_line
+from qunfs.nfs.calls import fattr3_of
+from qunfs.nfs.types import nfsstat3
+from qunfs.nfsd.structures import pack_fattr
 from qunfs.upkeep import presence
 from tests.upkeep.house import House
 
@@ -19,6 +22,17 @@ NOTICES = {
     b"mounts/client-1/0": b'{"client": "client-1", "at": 9, "host": "old", "directory": "/c", "pid": 4, "since": 1, '
     b'"mountpoint": "/m", "version": "0.1", "file_version": 1, "open_files": 2, "waiting": "", "suspects": []}',
 }
+NOTED = bytes.fromhex(
+    "01000001a400000001000000000000000000000000000000020000051c000000"
+    "070000000000000001000000000000000100000000000000010000000000000000"
+)
+"""A file's row of attributes."""
+
+
+def test_a_file_with_notes() -> None:
+    attributes = fattr3_of(2000, NOTED)
+    assert (attributes.loss, attributes.pause_ms) == (nfsstat3.NFS3ERR_NOSPC, 7)
+    assert pack_fattr(attributes, 1) == pack_fattr(attributes._replace(rdev=(0, 0)), 1)
 
 
 def test_a_dumped_root() -> None:
