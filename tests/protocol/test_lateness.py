@@ -93,3 +93,17 @@ def test_a_silent_server_is_not_forgiven_what_it_cost_before_the_others_paused()
     for server in (LATE, 0, 1, 3, 4, SPARE):
         rpc.receive(server, reply, 1.07)
     assert rpc.silent(1.08) == [LATE]
+
+
+def test_a_liar_cannot_hide_behind_one_slow_server():
+    rpc = QuorumRpc(threshold(1))
+    for server in range(6):
+        rpc.connected(server, 0.0)
+    phase = AnyQuorum("any", range(6), ())
+    rpc.start(phase, 0.0)
+    for server in set(phase.asked) - {LATE}:
+        rpc.receive(server, BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number, 1) + b"\0", USUAL_S)
+    rpc.tick(0.06)
+    rpc.tick(0.12)
+    rpc.receive(LATE, BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number + 1, 1) + b"\0", 0.2)  # answers nothing
+    assert rpc.silent(0.2) == [LATE, SPARE]

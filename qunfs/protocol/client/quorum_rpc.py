@@ -429,8 +429,8 @@ class QuorumRpc:
             self._unexcused[server] = missed + SLOW_FOR_S
 
     def _forgive_common_silence(self, now: float) -> None:
-        """While too many are silent to do without them, a correct one is: going elsewhere would not have helped."""
-        if self._quorums.contains_quorum((1 << self._quorums.n) - 1 & ~mask_of(list(self._silent))):
+        """While a repairable set is silent, every quorum waits for a server that is no liar (constraint 4)."""
+        if not self._quorums.contains_repairable(mask_of(list(self._silent))):
             return
         together_s = now - max(self._missed.values())
         for server in self._silent:
