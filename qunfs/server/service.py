@@ -189,12 +189,13 @@ class Service:
                 now = time.monotonic()
                 if now >= collector.due:
                     collector.step(now)
+                wait_s = self._checkpoints.step()  # before the look: a checkpoint takes room
                 if now >= self._next_look or self._store.checkpoints != self._checkpoints_seen:
                     self._look_around()
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
-                wait_s = min(self._checkpoints.step(), self._sweep_on())
+                wait_s = min(wait_s, self._sweep_on())
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())

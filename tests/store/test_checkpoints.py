@@ -8,6 +8,7 @@ import pytest
 from qunfs.server.checkpoints import Checkpoints, roundest
 from qunfs.server.disk_rows import ROWS_MAX
 from qunfs.server.store import open_store
+from tests.store.disks import fill as fill_disk
 from tests.store.test_forgetting import change
 
 START_MS = 1_800_000_000_123
@@ -96,3 +97,38 @@ def test_little_is_left_in_the_log_however_long():
         assert planner.step() == math.inf
         clock.ms += 60_000
     assert store.made_at == []
+
+
+@pytest.mark.parametrize("step_ms", [0, -7, 10**9], ids=["stands", "runs back", "leaps"])
+def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
+    clock = Clock()
+    store = Filling(clock, 0)
+    planner = Checkpoints(store, clock)
+    for _ in range(20 * 64):
+        clock.ms += step_ms
+        store.take(ROWS_MAX // 64)
+        assert planner.step() > 0
+    assert 20 <= store.checkpoints <= 40
+
+
+def test_a_planned_checkpoint_needs_no_more_room_and_a_kill_after_it_loses_nothing(small_disk):
+    clock, store = Clock(), open_store(small_disk / "data", {}, "async")
+    planner, before, made = Checkpoints(store, clock), store.checkpoints, {}
+
+    def add_one():
+        obj = 1000 + len(made)
+        made[obj] = change(store, obj, {b"a": b"x"})
+        store.commit()
+        clock.ms += 1
+
+    while store.disk.fill() < 0.6:
+        add_one()
+    fill_disk(small_disk / "ballast")
+    clock.ms += math.ceil(1000 * planner.step())
+    planner.step()
+    assert store.checkpoints == before + 1
+    add_one()
+    store.close(clean=False)
+    store = open_store(small_disk / "data", {}, "async")
+    assert {obj: store.history(obj).head.lt for obj in made} == made
+    store.close()
