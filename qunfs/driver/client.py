@@ -25,6 +25,9 @@ from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 REASONS_SHOWN: Final = 5
 """Reasons for missing servers that fit into one line; ``qunfs status`` has the rest."""
 
+_FASTEST_KEPT_S: Final = 600.0
+"""Longer than most bursts of load; but a client may move."""
+
 
 class QuClient(Driver[Client]):
     """The update core over the network; made by :func:`open_client` under trio.  Implements QueryUpdate."""
@@ -40,6 +43,7 @@ class QuClient(Driver[Client]):
         client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
+        self._fastest_s, self._fastest_until = 0.0, 0.0
 
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
@@ -47,10 +51,20 @@ class QuClient(Driver[Client]):
         Raises OperationRefused, and OperationGivenUp after :meth:`give_up` or :meth:`close`; waits for a quorum.
         """
         self._client.wall_ns = WALL.now()
+        began, before = time.monotonic(), self._answered_locally()
         if self.observers and calls:
-            return cast("list[Answer]", await self._observed("query", calls))
-        answers: list[Answer] = await self._finish(self._client.submit_query(calls, time.monotonic()))
+            answers: list[Answer] = await self._observed("query", calls)
+        else:
+            answers = await self._finish(self._client.submit_query(calls, began))
+        now = time.monotonic()
+        is_fastest = now - began < self._fastest_s or now > self._fastest_until
+        if is_fastest and calls and self._answered_locally() == before:
+            self._fastest_s, self._fastest_until = now - began, now + _FASTEST_KEPT_S
         return answers
+
+    def fastest_query_s(self) -> float:
+        """Of late, at the replicas; 0 before the first.  Slower ones show load rather than distance."""
+        return self._fastest_s
 
     async def update(self, call: Call) -> bytes:
         """The answer of an update that ran exactly once.

@@ -9,7 +9,6 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 import trio
@@ -107,7 +106,7 @@ class Ahead:
         return True
 
     async def _do(self, job: Callable[[], Awaitable[object]]) -> None:
-        with suppress(QunfsError):
+        with suppress(QunfsError, OSError):  # the latter when a soft mount gives up
             await job()
         self._jobs -= 1
 
@@ -195,18 +194,18 @@ class Ahead:
         self._list(obj, directory or self._begin(obj, who))
         return True
 
-    def first_page(self, obj: int, who: Credentials) -> Callable[[], Awaitable[Page | None]] | None:
-        """At the open of a directory: how to get that, if the program is expected to read it."""
+    def opened(self, obj: int, who: Credentials) -> None:
+        """A program that opens a subdirectory of what it has listed will probably read it, and its siblings."""
         siblings = self._unopened.pop(obj, None)
         if siblings is not None and siblings.who == who:
             self._list_unless_known(obj, who)
             self._list_some(siblings)
+
+    async def first_page(self, obj: int, who: Credentials) -> Page | None:
+        """If its names are at hand and still hold.  For a read, not an open: FUSE does not tell of rewinddir(3)."""
         directory = self._find(obj, who)
         if directory is None or not directory.is_listed:
             return None
-        return partial(self._first_page, obj, directory)
-
-    async def _first_page(self, obj: int, directory: _Directory) -> Page | None:
         await _until_come(directory)
         names = directory.names
         if names is None or directory.is_large:
@@ -247,6 +246,12 @@ class Ahead:
         if directory.misses < MISSES_MIN or directory.misses * ENTRIES_FOR_MISS < len(names.entries):
             return False
         return any(entry.name == name for entry in names.entries) and await self._scan(obj, directory, names)
+
+    def found_nothing(self, obj: int) -> None:
+        """That miss does not count: a missing name is looked up every time, whatever is at hand."""
+        directory = self._directories.get(obj)
+        if directory is not None and directory.misses:
+            directory.misses -= 1
 
     async def _scan(self, obj: int, directory: _Directory, names: READDIR3res) -> bool:
         directory.scanned = self._now()

@@ -5,15 +5,13 @@ removed would come back to life in the kernel's cache.  A listing from the start
 directory known whole, and where lookups find nothing time and again a small one is made just for that.
 """
 
-import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
 from qunfs.fuse_client.ahead import Ahead
 from qunfs.fuse_client.pages import PAGE_BYTES as PAGE_BYTES
 from qunfs.fuse_client.pages import Page, Pages, named, shows_ids
-from qunfs.fuse_client.paths import together
 from qunfs.fuse_client.removals import Removals
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
@@ -24,9 +22,6 @@ from qunfs.vfs.name_cache import Mark, NameCache
 
 SMALL_BYTES: Final = 4096
 """What a listing asks for that nobody may want to read on: one that only looks for names, and one after seekdir(3)."""
-
-AT_ONCE_S: Final = 0.05
-"""A page that came with the open serves a read that follows so soon.  Any later one sees what has changed since."""
 
 
 @dataclass(eq=False, slots=True)
@@ -51,17 +46,13 @@ class OpenDirectory:
     """The cookie up to which all entries were seen."""
     mark: Mark | None = None
     """Set if those are knowledge."""
-    brought: Page | None = None
-    """The first page, if it came with the open and was not read yet."""
-    opened: float = -math.inf
-    """When that open was answered."""
     first: READDIR3res | None = None
     """The names of the first page, until the kernel asks for more than it has got at first."""
 
     def drop_page(self) -> None:
         """The directory changed."""
         self.page, self.position, self.eof = (), {}, False
-        self.brought = self.first = None
+        self.first = None
 
 
 class Directories:
@@ -80,27 +71,7 @@ class Directories:
         """A new listing."""
         directory = OpenDirectory(obj, credentials, thread)
         self._open.setdefault(obj, set()).add(directory)
-        return directory
-
-    async def open_after(
-        self, obj: int, credentials: Credentials, thread: int, check_path: Callable[[], Awaitable[None]]
-    ) -> OpenDirectory:
-        """The same once the path is found right.  If a read is expected, its page is fetched in that round trip."""
-        first_page = self.ahead.first_page(obj, credentials)
-        if first_page is None:
-            await check_path()
-            return self.open(obj, credentials, thread)
-        directory = self.open(obj, credentials, thread)
-
-        async def bring() -> None:
-            directory.brought = await first_page()
-
-        try:
-            await together(check_path, bring)
-        except BaseException:
-            self.release(directory)
-            raise
-        directory.opened = self._files.cache.now()
+        self.ahead.opened(obj, credentials)
         return directory
 
     def release(self, directory: OpenDirectory) -> None:
@@ -120,10 +91,9 @@ class Directories:
 
     async def after(self, directory: OpenDirectory, cookie: int) -> tuple[Sequence[entryplus3], float]:
         """Some entries after a cookie (0: from the start, as things are now), none at the end; and when asked for."""
-        brought, cache = directory.brought, self._files.cache
-        directory.brought = directory.first = None
-        if brought and not cookie and cache.now() - directory.opened < AT_ONCE_S and brought.asked > cache.outdated:
-            self._turn_to(directory, 0, brought)
+        directory.first = None
+        if not cookie and (page := await self.ahead.first_page(directory.object, directory.credentials)):
+            self._turn_to(directory, 0, page)
             return directory.page, directory.asked
         index = directory.position.get(cookie) if cookie else None
         if index is None or (index == len(directory.page) and not directory.eof):

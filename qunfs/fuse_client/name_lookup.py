@@ -161,6 +161,7 @@ class NameLookup:
         if not came_right and purpose in (None, Purpose.CREATES, Purpose.CLAIMS):  # no later request would tell
             self._send_back(parent, name, expected, thread)
         if result.status == nfsstat3.NFS3ERR_NOENT:
+            self._directories.ahead.found_nothing(parent)
             if not self._revalidate or self._creation_flags(parent, credentials, thread):
                 await self._directories.found_nothing(parent, credentials)
             raise StatusError(result.status)

@@ -256,8 +256,6 @@ class QunfsOperations(pyfuse3.Operations):
     @retried(opens=False)
     @handler
     async def readlink(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        if target := self._directories.pages.target(inode, ctx.pid):
-            return target
         return await self._opener.readlink(self._service, inode, self._credentials.of(ctx), ctx.pid)
 
     @handler
@@ -435,8 +433,8 @@ class QunfsOperations(pyfuse3.Operations):
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
         number = next(self._numbers)
         self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
-        request = inode, self._credentials.of(ctx), ctx.pid
-        self._listings[number] = await self._directories.open_after(*request, partial(self._opener.opendir, *request))
+        await self._opener.opendir(inode, self._credentials.of(ctx), ctx.pid)
+        self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
         return number
 
     @handler
@@ -477,8 +475,6 @@ class QunfsOperations(pyfuse3.Operations):
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        if self._directories.pages.lacks_xattrs(inode, self._credentials.of(ctx)):
-            return ()
         return await self._xattrs.listxattr(inode, ctx)
 
     @retried(opens=True)

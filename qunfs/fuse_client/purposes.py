@@ -37,8 +37,6 @@ _PURPOSES: Final = {
     for number in numbers
 }
 
-_READLINKS: Final = {"x86_64": (b"89", b"267"), "aarch64": (b"78",)}.get(os.uname().machine, ())
-
 _FLAGS_AT: Final = 3
 """/proc/PID/syscall has the call's number and its arguments: directory, path, flags."""
 
@@ -61,11 +59,6 @@ def purpose_of(thread: int, proc: str = "/proc") -> Purpose:
     if flags & os.O_PATH:  # no OPEN follows
         return Purpose.LOOKS
     return Purpose.CREATES if flags & os.O_CREAT and flags & os.O_EXCL else purpose
-
-
-def reads_link(thread: int) -> bool:
-    """Whether a READLINK is for readlink(2), and not on the way to something else."""
-    return call_of(thread).partition(b" ")[0] in _READLINKS
 
 
 def is_of_new_name(thread: int) -> bool | None:

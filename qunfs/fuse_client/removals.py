@@ -55,7 +55,7 @@ class Removals:
         self._listed: OrderedDict[int, _Entries] = OrderedDict()
         self._entries = 0
         self._last = 0.0
-        self._in_a_row = self._in_order = 0
+        self._in_a_row = self._in_order = self._paid = 0
         self._confirms = False
 
     def listed(self, directory: int, names: READDIR3res, *, is_first: bool) -> None:
@@ -92,15 +92,17 @@ class Removals:
             await self._fetch_histories(objects, who)
             await together(*[partial(self._service.take, who, each) for each in objects])
         elif asked < _Asked.HISTORIES and not self._service.can_update(obj):
-            count = min(HISTORIES_AT_ONCE - 1, self._in_a_row * ENTRIES_FOR_REMOVAL)
-            await self._fetch_histories([obj, *_next(entries, _Asked.HISTORIES, count)], who)
+            others = _next(entries, _Asked.HISTORIES, self._paid)
+            self._paid -= len(others)
+            await self._fetch_histories([obj, *others], who)
 
     def _count(self, *, is_in_order: bool) -> None:
         now = self._files.cache.now()
         if now - self._last > LATELY_S:
-            self._in_a_row = self._in_order = 0
+            self._in_a_row = self._in_order = self._paid = 0
         self._last = now
         self._in_a_row += 1
+        self._paid = min(HISTORIES_AT_ONCE - 1, self._paid + ENTRIES_FOR_REMOVAL)
         self._in_order = self._in_order + 1 if is_in_order else 0
         if self._in_order > 1:
             self._pages.removed_at = now
@@ -115,11 +117,11 @@ class Removals:
     async def _fetch_histories(self, objects: list[int], who: Credentials) -> None:
         service = self._service
         batches = service.batches(obj for obj in objects if not service.can_update(obj))
-        await together(*[partial(service.describe, who, batch, for_update=True) for batch in batches])
+        await together(*[partial(service.attributes_of, who, batch, for_update=True) for batch in batches])
 
     def _confirm_path(self, directory: int, who: Credentials, thread: int, paths: Paths) -> None:
         """Ask for the directories on the path beside this removal, if the next one would have to wait for any."""
-        now, round_trip_s = self._files.cache.now(), self._pages.round_trip_s
+        now, round_trip_s = self._files.cache.now(), self._service.round_trip_s()
         if self._confirms or round_trip_s >= BELIEF_S:
             return
         if not paths.doubts(thread, directory, since=now + _NEXT_REMOVAL * round_trip_s):

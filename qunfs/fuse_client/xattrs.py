@@ -1,4 +1,4 @@
-"""Extended attributes.  They are not cached, except that a listing may tell of entries that have none (``pages``)."""
+"""Extended attributes.  They are not cached: every request for a supported name goes to the service."""
 
 import errno
 from collections.abc import Sequence

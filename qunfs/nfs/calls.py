@@ -145,6 +145,8 @@ class Procedures:
         """Tells a core that caches something of objects."""
         self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
         """Whether the core could send an update of an object without asking for its histories first."""
+        self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
+        """How far away the replicas are."""
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
         self._receipt: tuple[bytes, int] | None = None

@@ -1,8 +1,8 @@
 """READDIR and READDIRPLUS: a page is one query; READDIRPLUS fetches the attributes of a page with one more batch."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from qunfs.nfs.calls import Procedures, Reply, not_a_directory, parse_answer, query_call
 from qunfs.nfs.types import (
@@ -38,16 +38,6 @@ _COUNT_MAX: Final = (1 << 32) - 1
 _DOTS: Final = (b".", b"..")
 
 
-class Details(NamedTuple):
-    """What a listing finds of an entry."""
-
-    attributes: fattr3 | None
-    """None if it went away since the names were read."""
-    target: bytes = b""
-    is_plain: bool = False
-    """Whether it was asked for extended attributes, and has none."""
-
-
 class ListingProcedures(Procedures):
     """Procedures that list directories; cookies stay valid for as long as their directory exists."""
 
@@ -71,8 +61,7 @@ class ListingProcedures(Procedures):
         if not reply.ok:
             return READDIRPLUS3res(reply.status, reply.attributes(dir))
         page, eof = _within(dircount, *reply.result)
-        details = await self.describe(cred, {obj for name, obj, _, _ in page if name not in _DOTS})
-        attributes = {obj: told.attributes for obj, told in details.items()}
+        attributes = await self.attributes_of(cred, {obj for name, obj, _, _ in page if name not in _DOTS})
         attributes[dir] = reply.attributes(dir)
         entries = tuple(
             entryplus3(obj, name, at, attributes.get(obj), obj, ftype3(kind)) for name, obj, kind, at in page
@@ -89,32 +78,19 @@ class ListingProcedures(Procedures):
         argument: Any = (cookie, most, min(max(count, 0), _COUNT_MAX) - _RESULT_BYTES, overhead)
         return await self._query(cred, "dir.readdir", dir, argument, large=True)
 
-    async def describe(
-        self,
-        cred: Credentials,
-        objects: Iterable[int],
-        links: Collection[int] = (),
-        *,
-        xattrs: bool = False,
-        for_update: bool = False,
-    ) -> dict[int, Details]:
-        """Attributes of many objects, with the targets of the ``links`` among them.
-
-        ``xattrs``: find out which of the others have no extended attributes.  ``for_update``: see ``Call``.
-        """
-        order, usual = sorted(objects), "attr.listxattr" if xattrs else "attr.getattr"
-        calls = [query_call(cred, "attr.readlink" if obj in links else usual, obj) for obj in order]
+    async def attributes_of(
+        self, cred: Credentials, objects: Iterable[int], *, for_update: bool = False
+    ) -> dict[int, fattr3 | None]:
+        """Attributes of many objects; None of those that are gone.  ``for_update``: see ``Call``."""
+        order = sorted(objects)
+        calls = [query_call(cred, "attr.getattr", obj) for obj in order]
         if for_update:
             calls = [replace(call, for_update=True) for call in calls]
-        details = {}
-        for obj, answer in zip(order, await self._query_all(calls) if calls else [], strict=True):
-            reply = parse_answer(answer.value)
-            target = reply.result if reply.ok and obj in links else b""
-            details[obj] = Details(reply.attributes(obj), target, reply.ok and reply.result == ())
-        return details
+        answers = await self._query_all(calls) if calls else []
+        return {obj: parse_answer(answer.value).attributes(obj) for obj, answer in zip(order, answers, strict=True)}
 
     def batches(self, objects: Iterable[int]) -> list[list[int]]:
-        """Objects in parts that :meth:`describe` needs one round trip for."""
+        """Objects in parts that :meth:`attributes_of` needs one round trip for."""
         groups: dict[int, list[int]] = {}
         for obj in objects:
             groups.setdefault(obj % self._n, []).append(obj)

@@ -4,6 +4,7 @@ The handlers run on real replicas in this process, by a simulated clock, and a f
 """
 
 import errno
+import os
 import random
 import stat
 from collections import Counter
@@ -14,12 +15,13 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client import ahead, operations, pages, purposes
-from qunfs.fuse_client.directories import AT_ONCE_S
+from qunfs.fuse_client import ahead, interrupts, operations, pages, purposes, removals
+from qunfs.fuse_client.paths import together
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
@@ -29,13 +31,16 @@ from tests.support.replicated_qu import Replicas, ReplicatedQu
 FAR_S, NEAR_S = 0.01, 0.001
 OWNER = Credentials(1000, 1000)
 NUMBERS = {purpose: number for number, purpose in purposes._PURPOSES.items()}
-STAT, OPEN, READLINK = NUMBERS[purposes.Purpose.LOOKS], NUMBERS[purposes.Purpose.OPENS], purposes._READLINKS[0]
+STAT, OPEN = NUMBERS[purposes.Purpose.LOOKS], NUMBERS[purposes.Purpose.OPENS]
 
 
 class Distant(ReplicatedQu):
     """Answers come late by the time of their round trips."""
 
     round_trip_s = FAR_S
+
+    def fastest_query_s(self):
+        return self.round_trip_s
 
     def can_update(self, obj):
         return self.client.can_update(obj)
@@ -155,9 +160,9 @@ async def top_of(site, files, widths=()):
 # ---- listing
 
 
-async def test_a_walk_waits_once_for_a_directory(site, autojump_clock):
+async def test_a_walk_does_not_wait_for_names(site, autojump_clock):
     top = await top_of(site, 2, (6, 3))
-    assert await site.waits(site.walk(top)) <= 25 + 3
+    assert await site.waits(site.walk(top)) <= 2 * 25 + 3, "each open asks for its name, and each read for attributes"
     assert site.asked()["dir.readdir"] == 25
 
 
@@ -188,19 +193,12 @@ async def test_its_attributes_are_those_of_its_open(site, autojump_clock):
     assert not site.asked()["dir.readdir"]
 
 
-@pytest.mark.parametrize("between", ["time", "a lock", "own change"])
-async def test_the_page_of_an_open_does_not_outlast(site, autojump_clock, between):
+async def test_a_read_shows_what_was_done_since_the_open(site, autojump_clock):
+    """The program may have called rewinddir."""
     directory = await site.listed_ahead()
     handle = await site.mount.opendir(directory, site.user)
-    if between == "own change":
-        await site.mount.unlink(directory, b"f0", site.user)
-    else:
-        await site.other.remove(OWNER, directory, b"f0")
-    if between == "time":
-        await trio.sleep(2 * AT_ONCE_S)
-    elif between == "a lock":
-        site.mount._cache.forget_fresh()
-    assert not await site.read(handle)
+    await site.file(directory, b"new")
+    assert set(await site.read(handle)) == {b"f0", b"new"}
 
 
 async def test_a_removal_here_during_the_open_counts(site, autojump_clock):
@@ -249,29 +247,22 @@ async def test_names_at_hand_are_bounded(site, autojump_clock, monkeypatch):
     assert 0 < sum(held) == site.mount.ahead._names <= 10
 
 
-async def test_a_target_comes_with_the_listing_but_no_path_goes_by_it(site, autojump_clock):
+async def test_readlink_goes_by_the_present_name_after_a_listing(site, autojump_clock):
     link = (await site.other.symlink(OWNER, ROOT, b"link", sattr3(), b"there")).obj
     await site.list(ROOT)
-    site.call = READLINK
-    assert await site.waits(site.mount.readlink(link, site.user)) == 0
-    assert await site.mount.readlink(link, site.user) == b"there"
     await site.other.remove(OWNER, ROOT, b"link")
-    site.call = OPEN
-    with pytest.raises(pyfuse3.FUSEError):
+    site.call = {"x86_64": b"267", "aarch64": b"78"}[os.uname().machine]
+    with pytest.raises(pyfuse3.FUSEError) as refused:
         await site.mount.readlink(link, site.user)
+    assert refused.value.errno == errno.ESTALE
 
 
-async def test_that_there_are_no_extended_attributes_is_as_old_as_the_attributes(site, autojump_clock):
-    plain, marked, later = [await site.file(ROOT, name) for name in (b"plain", b"marked", b"later")]
-    await site.other.setxattr(OWNER, marked, b"user.a", b"")
+async def test_a_copy_misses_no_extended_attribute_that_was_set_after_its_listing(site, autojump_clock):
+    file = await site.file(ROOT, b"file")
     await site.mount.listxattr(ROOT, site.user)
     await site.list(ROOT)
-    assert await site.waits(site.mount.listxattr(plain, site.user)) == 0
-    assert await site.mount.listxattr(marked, site.user) == (b"user.a",)
-    await site.other.setxattr(OWNER, later, b"user.b", b"")
-    await trio.sleep(1)
-    await site.mount.getattr(later, site.user)
-    assert await site.mount.listxattr(later, site.user) == (b"user.b",)
+    await site.other.setxattr(OWNER, file, b"user.a", b"")
+    assert await site.mount.listxattr(file, site.user) == (b"user.a",)
 
 
 # ---- known names
@@ -306,6 +297,15 @@ async def test_opens_fetch_nothing_ahead(site, autojump_clock):
     assert not site.asked()["dir.readdir"]
 
 
+async def test_missing_names_fetch_nothing_ahead(site, autojump_clock):
+    site.core.round_trip_s = NEAR_S
+    top = await top_of(site, 10)
+    for number in range(10):
+        with pytest.raises(pyfuse3.FUSEError):
+            await site.stat(top, b"missing%d" % number)
+    assert not site.asked()["dir.readdir"]
+
+
 async def test_a_name_that_is_missing_at_hand_is_looked_up(site, autojump_clock):
     top = await top_of(site, 10)
     await site.stat_all(top, 10)
@@ -330,7 +330,7 @@ async def test_old_names_are_not_believed_for_new_attributes(site, autojump_cloc
 async def test_a_removal_takes_one_round_trip(site, autojump_clock, round_trip_s):
     site.core.round_trip_s = round_trip_s
     top = await top_of(site, 20, (3,))
-    for_directory = 3 if round_trip_s == FAR_S else 6
+    for_directory = 5 if round_trip_s == FAR_S else 6
     assert await site.waits(site.remove(ROOT, b"t", top)) <= 84 + 4 * for_directory + 4
     assert not await site.list(ROOT)
 
@@ -340,3 +340,41 @@ async def test_one_removal_asks_for_no_other_entry(site, autojump_clock):
     await site.list(top)
     await site.waits(site.mount.unlink(top, b"f0", site.user))
     assert not site.asked()["attr.getattr"]
+
+
+async def test_a_few_removals_ask_for_a_few_other_entries(site, autojump_clock):
+    site.core.round_trip_s = NEAR_S
+    top = await top_of(site, 250)
+    names = list(await site.list(top))
+    site.core.calls.clear()
+    for name in names[:-9:-1]:
+        await site.mount.unlink(top, name, site.user)
+    assert site.asked()["attr.getattr"] <= 8 * (1 + removals.ENTRIES_FOR_REMOVAL)
+
+
+async def test_histories_that_are_held_are_not_fetched_again(site, autojump_clock):
+    site.core.round_trip_s = NEAR_S
+    top = await top_of(site, 4, (2,))
+    for directory in [top, *[(await site.stat(top, name)).st_ino for name in (b"d0", b"d1")]]:
+        for entry in (await site.list(directory)).values():
+            await site.mount._service.setattr(OWNER, entry.st_ino, sattr3(mode=0o700))
+    await site.waits(site.remove(ROOT, b"t", top))
+    assert not [call for _, calls in site.core.calls for call in calls if call.for_update]
+
+
+async def test_a_soft_mount_outlives_what_it_gives_up_in_the_background(site, autojump_clock, nursery):
+    given_up = trio.Event()
+
+    async def wait_in_vain():
+        await given_up.wait()
+        raise OperationGivenUp
+
+    def give_up(_task):
+        given_up.set()
+        return True
+
+    nursery.start_soon(interrupts.watch, give_up, 1.0)
+    await trio.sleep(FAR_S)
+    assert site.mount.ahead.start(partial(together, wait_in_vain, wait_in_vain))
+    await trio.sleep(5)
+    assert not site.mount.ahead._jobs
