@@ -129,7 +129,9 @@ async def serve(
                 replicating(blocks, contents) as replication,
                 nullcontext()
                 if client is None or options.local_locks
-                else locking(service, client.index, store, f"mount {mountpoint}") as locks,
+                else locking(
+                    service, client.index, store, f"mount {mountpoint}", lambda: client.cluster.times.bury_after_s
+                ) as locks,
             ):
                 await gathered.recover(service, store)
                 top = await find_top(service, options.subdir)

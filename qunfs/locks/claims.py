@@ -1,8 +1,8 @@
 """Calling the methods of claims and bells.  Errors of the update core pass through."""
 
 import contextlib
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -17,6 +17,10 @@ from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials, QueryUpdate
 from qunfs.protocol.model.packing import pack
+
+RENEW_S: Final = 300.0
+"""How often a claim is published at least.  That takes it to the annex before its removed file is buried."""
+BURY_AFTER_MIN_S: Final = 2 * RENEW_S
 
 
 class Claim(NamedTuple):
@@ -68,8 +72,8 @@ class Claims:
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
 
-    def lasting(self) -> "LastingClaims":
-        return LastingClaims(self._core, self._client)
+    def lasting(self, bury_after_s: Callable[[], float]) -> "LastingClaims":
+        return LastingClaims(self._core, self._client, bury_after_s)
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[View]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
@@ -119,10 +123,20 @@ class Claims:
 
 
 class LastingClaims(Claims):
-    """Of one file, which it follows into its annex.  No status is STALE.  Raises NoRoom while that is full."""
+    """Of one file, which it follows into its annex.  Raises NoRoom while that is full.
 
-    _is_listed = False
-    """Whether the annex had the file at the last operation."""
+    The status is STALE only if the file may have been buried with a claim that is still relied on.
+    """
+
+    def __init__(self, core: QueryUpdate, client: int, bury_after_s: Callable[[], float]) -> None:
+        super().__init__(core, client)
+        self._bury_after_s = bury_after_s
+        self._is_listed = False
+        """Whether the annex had the file at the last operation."""
+
+    def _is_whole(self, last: View) -> bool:
+        """A buried file looks like one that had no claims."""
+        return bool(last.claims) or self._bury_after_s() >= BURY_AFTER_MIN_S
 
     async def look(self, obj: int, who: Credentials) -> View:
         last = None if self._is_listed else await super().look(obj, who)
@@ -131,7 +145,7 @@ class LastingClaims(Claims):
         call = Call(IN_ANNEX + LOOK, ((annex_of(obj), LEASE_TYPE),), pack((obj, b"", None)), who)
         view = _view((await self._core.query(call))[0].value)
         self._is_listed = view.status is nfsstat3.NFS3_OK
-        if self._is_listed:
+        if self._is_listed or (last is not None and not self._is_whole(last)):
             return view
         return await self.look(obj, who) if last is None else last._replace(status=nfsstat3.NFS3_OK)
 
@@ -141,14 +155,17 @@ class LastingClaims(Claims):
         last = None if self._is_listed else await super()._update(method, obj, argument, who, beside, lease)
         if last is not None and last.status is not nfsstat3.NFS3ERR_STALE:
             return last
-        rows = b"" if last is None else pack([(*one[:4], _label(one.label), *one[5:]) for one in last.claims])
-        annex = annex_of(obj)
+        rows, annex, lease = b"", annex_of(obj), badge_of(self._client)
+        if last is not None and self._is_whole(last):
+            rows = pack([(*one[:4], _label(one.label), *one[5:]) for one in last.claims])
         objects = tuple((other, LEASE_TYPE) for other in (*beside, annex))
         view = await self._send(Call(IN_ANNEX + method, objects, pack((obj, rows, argument)), who, annex, lease=lease))
         if view.status is nfsstat3.NFS3ERR_DQUOT:
             raise NoRoom("too many files are locked that have been removed")
         self._is_listed = view.status is not nfsstat3.NFS3ERR_STALE
-        return view if self._is_listed else await self._update(method, obj, argument, who, beside, lease)
+        if self._is_listed or last is not None:
+            return view
+        return await self._update(method, obj, argument, who, beside, lease)
 
 
 def _label(text: str) -> bytes:

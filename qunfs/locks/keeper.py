@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from qunfs.locks.claims import Claim, View
+from qunfs.locks.claims import BURY_AFTER_MIN_S, RENEW_S, Claim, View
 from qunfs.locks.errors import LockLost, NoLocks
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including
 from qunfs.locks.reliance import Reliance, Sight
@@ -29,14 +29,16 @@ COMPANY_S: Final = 2.0
 """How long after meeting another locker one claims only what is needed."""
 BUSY_S: Final = 2.0
 """How often a holder answers that is busy committing or refreshing."""
-RENEW_S: Final = 300.0
-"""How often a claim is published at least.  That takes it to the annex before its removed file is buried."""
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.1
 RETRY_S: Final = 1.0
 _POLL_GROWTH: Final = 1.3
 
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
+_REFUSALS: Final = {
+    nfsstat3.NFS3ERR_ACCES: "the user may no longer open the file",
+    nfsstat3.NFS3ERR_STALE: f"to lock a removed file, set bury_after to at least {BURY_AFTER_MIN_S / 60:g}m",
+}
 
 
 class Keeper:
@@ -49,12 +51,14 @@ class Keeper:
         """As the replicas have last shown it."""
         self.users: set[int] = set()
         """Who may have written under it since it was last settled."""
+        self.unclosed: Final[dict[int, int]] = {}
+        """The other files that they have written under it and that are still open, with their writers."""
         self.losers: set[int] = set()
         """Whose writes are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
         """The last user for whom the replicas have let this client act."""
-        self._claims, self._rivals = shared.claims.lasting(), Rivals(self.table)
+        self._claims, self._rivals = shared.claims.lasting(shared.bury_after_s), Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
         """Of the claim: spans that owners have had their turn with."""
@@ -126,6 +130,13 @@ class Keeper:
     def is_discarding(self) -> bool:
         return self._discards > 0
 
+    def has_lock_of(self, uid: int) -> bool:
+        return any(lock.uid == uid for lock in self.table.held)
+
+    def binds(self, uid: int) -> bool:
+        """Whether a user's changes depend on the claim.  Unlocking commits no other file, so that may be afterwards."""
+        return self.has_lock_of(uid) or uid in self.unclosed.values()
+
     def forbids(self, uid: int, obj: int) -> bool:
         """Whether a loss keeps a user from changing an object."""
         if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):
@@ -140,7 +151,8 @@ class Keeper:
         """The claim is revoked, or cannot be kept."""
         lost = self.table.lose_all()
         if self.users:
-            self._doom({lock.uid for lock in lost})
+            self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
+        self.unclosed.clear()
         self._must_withdraw, self._is_alone, self._inherited = self.claim is not None, False, ()
         self._shared.troubled.add(self.obj)
         self._shared.on_loss(lost)
@@ -315,6 +327,7 @@ class Keeper:
             return False
         if not held:
             self.users.clear()
+            self.unclosed.clear()
         return True
 
     async def _take_up(self) -> None:
@@ -370,8 +383,8 @@ class Keeper:
 
     async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         view = await self._see(operation, published)
-        if view.status is nfsstat3.NFS3ERR_ACCES:
-            self._refuse(self._free_requests(), NoLocks("the user may no longer open the file"))
+        if view.status in _REFUSALS:
+            self._refuse(self._free_requests(), NoLocks(_REFUSALS[view.status]))
         await self._take_up()
         return view
 

@@ -1,5 +1,6 @@
 """A *locker* is one run of a mount or an NFS server: what its front end calls."""
 
+import math
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
@@ -29,7 +30,15 @@ class Locker:
     """``place`` is the same in all runs, of which only one lives at a time; ``run`` is never the same."""
 
     def __init__(
-        self, core: QueryUpdate, runtime: Runtime, cached: Cached, client: int, place: bytes, run: bytes, label: str
+        self,
+        core: QueryUpdate,
+        runtime: Runtime,
+        cached: Cached,
+        client: int,
+        place: bytes,
+        run: bytes,
+        label: str,
+        bury_after_s: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self.keepers: Final[dict[int, Keeper]] = {}
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
@@ -47,6 +56,7 @@ class Locker:
             self._is_predecessor,
             lambda: len(self.keepers) <= KEPT_MAX,
             self._lost,
+            bury_after_s,
         )
         self._heir = Credentials(0, 0)
 
@@ -160,7 +170,7 @@ class Locker:
                 raise LockLost
         for one in troubled if self.bell.heard.is_within(RELY_S, now) else self.keepers:
             keeper = self.keepers[one]
-            if not keeper.is_reliable(now) and any(lock.uid == uid for lock in keeper.table.held):
+            if not keeper.is_reliable(now) and keeper.binds(uid):
                 return False
         return True
 
@@ -171,9 +181,22 @@ class Locker:
             await self._runtime.signal().wait(_AGAIN_S)
 
     def guard(self, uid: int) -> bytes:
-        """Of the claims under which a user holds locks, for an update that is to be sent later."""
-        held = [keeper for keeper in self.keepers.values() if any(lock.uid == uid for lock in keeper.table.held)]
-        return guard_of(self.bell.revoked, [keeper.claim.name for keeper in held if keeper.claim is not None])
+        """Of the claims that bind a user, for an update that is to be sent later."""
+        claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
+        return guard_of(self.bell.revoked, [claim.name for claim in claims if claim is not None])
+
+    def binds_anybody(self) -> bool:
+        return any(keeper.table.held or keeper.unclosed for keeper in self.keepers.values())
+
+    def wrote(self, uid: int, obj: int) -> None:
+        """A user's present locks cover a write until its file is :meth:`closed`."""
+        for keeper in self.keepers.values():
+            if keeper.table.held and keeper.obj != obj and keeper.has_lock_of(uid):
+                keeper.unclosed[obj] = uid
+
+    def closed(self, obj: int) -> None:
+        for keeper in self.keepers.values():
+            keeper.unclosed.pop(obj, None)
 
     async def recover(self, obj: int) -> None:
         """After unlocking a lost lock: wait until its user may go on."""

@@ -23,6 +23,7 @@ class Shared:
     has_room: Callable[[], bool]
     """For another claim that outlasts its locks."""
     on_loss: Callable[[list[Lock]], None]
+    bury_after_s: Callable[[], float]
     is_closing: bool = False
     keeps_held: bool = False
     """Whether a locker that closes leaves what its owners hold to the next run."""

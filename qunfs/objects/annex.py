@@ -2,7 +2,7 @@
 
 A removed object never changes again, so its claims go on in an *annex*, which many files share.  The methods are those
 of :mod:`qunfs.objects.locks`, with the argument (file, its packed last claims, their own argument).  The first update
-that brings the last claims *lists* the file; until then the answer is STALE.
+that brings the last claims *lists* the file; until then the answer is STALE.  Updates show their client's badge.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,6 +17,7 @@ from qunfs.objects.ids import is_valid
 from qunfs.objects.lock_names import annex_of
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_CLAIM_ROWS, ANNEX_ROW, ATTRIBUTES_ROW, CLAIM_ROWS, Attributes
+from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 
@@ -24,7 +25,7 @@ IN_ANNEX: Final = "lock.annex."
 """Before the name of a method."""
 ANNEXED: Final = (locks.LOOK, locks.PUBLISH, locks.ASK, locks.REVOKE)
 FILES_MAX: Final = 64
-"""In one annex.  The answer for another is DQUOT unless one can be forgotten."""
+"""That one client has listed in one annex.  The answer for another is DQUOT unless one can be forgotten."""
 KEPT_NS: Final = 2 * 3600 * 1_000_000_000
 """How long after its last update a file stays listed that has claims or has had one revoked."""
 
@@ -32,7 +33,6 @@ _WHERE: Final = fields(int, bytes)
 _FOR_ALL: Final = Attributes(int(ftype3.NF3REG), 0o666, 0, 0, 0, 0, (0, 0), 0, 0, 0, b"", 0).pack()
 """Owner and mode are gone with the file."""
 _FULL: Final = pack((int(nfsstat3.NFS3ERR_DQUOT), (0, 0), ()))
-_NONE_LISTED: Final = pack(())
 
 
 class _Part:
@@ -58,15 +58,24 @@ class _Part:
         return iter([(key[len(self._prefix) :], row) for key, row in rows])
 
 
-def _forget_one(annex: ObjectView, files: list[Any], now: int) -> bool:
-    """The oldest that may be.  Its last claims may come back then, which must not undo a revocation."""
-    for place, (obj, time, has_revoked) in enumerate(files):
+def _listing_of(obj: int) -> bytes:
+    """The key of (the file, who has listed it, the time of its last update, whether a claim has been revoked)."""
+    return ANNEX_ROW + obj.to_bytes(8, "big")
+
+
+def _make_room(annex: ObjectView, client: int, now: int) -> bool:
+    """Forget a file of the client's if need be.  Its last claims may come back then, which must undo no revocation."""
+    listed: list[Any] = [msgpack.unpackb(row) for _, row in annex.scan(ANNEX_ROW, CLAIM_ROWS)]
+    own = sorted([(time, obj, has_revoked) for obj, lister, time, has_revoked in listed if lister == client])
+    if len(own) < FILES_MAX:
+        return True
+    for time, obj, has_revoked in own:
         part = _Part(annex, obj, True)
         keys = [key for key, _ in part.scan(CLAIM_ROWS)]
         if now >= time + KEPT_NS or not (keys or has_revoked):
             for key in keys:
                 part.delete(key)
-            del files[place]
+            annex.delete(_listing_of(obj))
             return True
     return False
 
@@ -79,10 +88,11 @@ def _annexed(name: str, body: MethodBody) -> MethodBody:
         if context.objects[-1] != annex_of(obj):
             raise ValueError("not the file's annex")
         annex, others = views[context.objects[-1]], context.objects[:-1]
-        files: list[Any] = msgpack.unpackb(annex.get(ANNEX_ROW) or _NONE_LISTED)
-        own = [file for file in files if file[0] == obj]
-        is_new = not own and bool(last) and name != locks.LOOK
-        part = _Part(annex, obj, bool(own) or is_new)
+        if name != locks.LOOK and not context.lease:
+            raise ValueError("no badge")
+        listing = annex.get(_listing_of(obj))
+        is_new = listing is None and bool(last) and name != locks.LOOK
+        part = _Part(annex, obj, listing is not None or is_new)
         if is_new:
             locks.restore(part, msgpack.unpackb(last, use_list=False))
         inner: dict[int, ObjectView] = {other: views[other] for other in others}
@@ -90,11 +100,12 @@ def _annexed(name: str, body: MethodBody) -> MethodBody:
         answer = body(inner, Context((obj, *others), argument, context.credentials, context.client_time, context.lease))
         if name == locks.LOOK or isinstance(answer, MethodFailed):
             return answer
-        files = [file for file in files if file[0] != obj]
-        if len(files) >= FILES_MAX and not _forget_one(annex, files, context.client_time):
+        lister, has_revoked = holder_of(context.lease), False
+        if listing is not None:
+            _, lister, _, has_revoked = msgpack.unpackb(listing)
+        elif not _make_room(annex, lister, context.client_time):
             return MethodFailed(_FULL)
-        files.append([obj, context.client_time, name == locks.REVOKE or (bool(own) and own[0][2])])
-        annex.put(ANNEX_ROW, pack(files))
+        annex.put(_listing_of(obj), pack((obj, lister, context.client_time, has_revoked or name == locks.REVOKE)))
         return answer
 
     return run

@@ -80,7 +80,7 @@ class FileLayer:
 
     def _is_locking(self, obj: int) -> bool:
         """A lock may guard other files too.  A commit of its own file names the claim, while that is kept."""
-        return self.locker is not None and (obj in self.locker.keepers or bool(self.locker.held()))
+        return self.locker is not None and (obj in self.locker.keepers or self.locker.binds_anybody())
 
     def _commit_refused(self, obj: int) -> None:
         """A queued one.  Unless its blocks were refused, the file has another writer's bytes, and those are whole."""
@@ -283,6 +283,8 @@ class FileLayer:
             async with file.lock:  # apart from truncations and commits
                 if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
                     self.locker.admits(handle.credentials.uid, file.object)
+                    if file.replicated is not None:
+                        self.locker.wrote(handle.credentials.uid, file.object)
                 if before is not None:
                     before()
                 written = self._contents.write(handle, offset, data, appends) if data else 0
@@ -441,6 +443,8 @@ class FileLayer:
         finally:
             if handle.file.handles == 1:
                 self._announcing.mapped.discard(handle.file)
+                if self.locker is not None:
+                    self.locker.closed(handle.file.object)
             self._kernel.released(handle)
             self.abandon(handle)
 

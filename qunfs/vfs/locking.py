@@ -57,9 +57,17 @@ class FileLocks:
     _pages: Pages
     _expire_names: Callable[[bytes], Awaitable[None]] | None
 
-    def __init__(self, service: MetadataService, client: int, place: bytes, label: str, nursery: trio.Nursery) -> None:
-        run = os.urandom(RUN_BYTES)
-        self.locker: Final = Locker(service.core, TrioRuntime(nursery), self, client, place, run, label)
+    def __init__(
+        self,
+        service: MetadataService,
+        client: int,
+        place: bytes,
+        label: str,
+        nursery: trio.Nursery,
+        bury_after_s: Callable[[], float],
+    ) -> None:
+        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, bury_after_s)
         self.service: Final = service.through(Fence(service.core, self.locker))
 
     def attach(
@@ -179,11 +187,11 @@ def place_of(store: ContentStore) -> bytes:
 
 
 def locking(
-    service: MetadataService, client: int, store: ContentStore, label: str
+    service: MetadataService, client: int, store: ContentStore, label: str, bury_after_s: Callable[[], float]
 ) -> contextlib.AbstractAsyncContextManager[FileLocks]:
     """Locks within the block; all claims are given back at its end."""
     label = f"{socket.gethostname()}:{os.getpid()} {label}"
-    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks))
+    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks, bury_after_s))
 
 
 @contextlib.asynccontextmanager

@@ -147,6 +147,45 @@ async def test_a_change_of_another_file_that_waits_for_the_replicas_does_not_lan
     assert await b.contents(counter) == b"42"
 
 
+@pytest.mark.parametrize("is_closed_meanwhile", [False, True])
+async def test_what_is_closed_after_the_unlock_does_not_land_after_the_loss(site, clock, nursery, is_closed_meanwhile):
+    a, b = site(), site()
+    obj, counter = await a.create(), await a.create(b"g")
+    mine = await a.open(counter)
+    assert await a.take(lock(obj))
+    await a.layer.write(mine, 0, b"1")
+    await a.locks.unlock(lock(obj))
+    a.link.is_up = False
+
+    async def close():
+        with pytest.raises((OSError, StatusError)):
+            await a.layer.flush(mine)
+
+    if is_closed_meanwhile:
+        nursery.start_soon(close)
+    assert await b.take(lock(obj))
+    assert await b.contents(counter) == b""
+    a.link.is_up = True
+    await trio.sleep(10)
+    if not is_closed_meanwhile:
+        await close()
+    assert await b.contents(counter) == b""
+
+
+async def test_a_user_is_fenced_only_until_what_was_written_under_the_lock_is_closed(site, clock):
+    a = site()
+    obj, counter = await a.create(), await a.create(b"g")
+    mine = await a.open(counter)
+    assert await a.take(lock(obj))
+    await a.layer.write(mine, 0, b"1")
+    await a.locks.unlock(lock(obj))
+    assert a.locker.guard(ALICE.uid)
+    assert a.layer._is_locking(counter)
+    await a.layer.release(mine)
+    assert not a.locker.guard(ALICE.uid)
+    assert not a.layer._is_locking(counter)
+
+
 async def test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_not_wait(site, clock, nursery):
     a, b = site(), site()
     obj, claims = await a.create(), Claims(a.link, a.core.client)

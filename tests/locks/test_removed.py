@@ -5,13 +5,14 @@ import errno
 import pytest
 import trio
 
-from qunfs.locks.claims import Claim, Claims
-from qunfs.locks.keeper import IDLE_S, RENEW_S
+from qunfs.locks.claims import RENEW_S, Claim, Claims
+from qunfs.locks.keeper import IDLE_S
 from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.objects import annex
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import CLAIM_ROWS
+from qunfs.vfs.locking import TrioRuntime
 from tests.contents.conftest import ALICE, SUPERUSER
 from tests.locks.conftest import fails, lock
 
@@ -105,9 +106,55 @@ async def test_a_holder_that_is_away_until_the_burial_has_lost(site, clock):
     await fails(a.locker.admit(ALICE.uid, ROOT))
 
 
+async def test_a_holder_that_sleeps_until_the_burial_has_lost(site, clock, monkeypatch):
+    a, b = site(), site()
+    obj, now = await a.create(), TrioRuntime.now
+    assert await a.take(lock(obj))
+    await trio.sleep(1)
+    await remove(b)
+    bury(b, obj)
+    monkeypatch.setattr(TrioRuntime, "now", lambda self: now(self)._replace(wall_ns=now(self).wall_ns + 3600 * 10**9))
+    assert await b.take(lock(obj))
+    await fails(a.locker.admit(ALICE.uid, ROOT))
+
+
+async def test_a_file_that_may_be_buried_with_its_claims_gets_no_new_lock(site, clock):
+    a, b = site(bury_after_s=5), site(bury_after_s=5)
+    obj = await a.create()
+    assert await a.take(lock(obj))
+    await remove(b)
+    await trio.sleep(5)
+    bury(b, obj)
+    await fails(b.take(lock(obj), wait=True), errno.ENOLCK)
+    await fails(b.locker.test(lock(obj), ALICE).outcome(), errno.ENOLCK)
+    await trio.sleep(RENEW_S + IDLE_S)
+    await fails(a.locks.unlock(lock(obj)))
+
+
+async def test_an_early_burial_does_not_end_the_turns_of_waiters(site, clock):
+    a, b = site(bury_after_s=5), site(bury_after_s=5)
+    obj = await a.create()
+    assert await a.take(lock(obj))
+    await remove(b)
+    waiter = b.locker.request(lock(obj), ALICE, wait=True)
+    assert not await waiter.wait(5)
+    bury(b, obj)
+    assert not await site(bury_after_s=5).take(lock(obj))
+    await a.locks.unlock(lock(obj))
+    assert await waiter.outcome() is None
+
+
+async def test_a_lock_outlasts_a_rename_over_its_file(site, clock):
+    a, b = site(), site()
+    obj, _ = await a.create(), await a.create(b"g")
+    assert await a.take(lock(obj))
+    assert not (await b.service.rename(SUPERUSER, ROOT, b"g", ROOT, b"f")).status
+    assert not await b.take(lock(obj))
+
+
 @pytest.mark.usefixtures("small_annex")
 async def test_a_revoked_claim_does_not_come_back(site, clock):
-    a, b = site(), site()
+    a, b = site(client=2), site(client=2)
     obj, other = await a.create(), await a.create(b"g")
     assert await a.take(lock(obj))
     a.link.is_up = False
@@ -125,7 +172,7 @@ async def test_a_revoked_claim_does_not_come_back(site, clock):
 
 @pytest.mark.usefixtures("small_annex")
 async def test_a_full_annex_refuses_until_a_file_is_unlocked_or_long_untouched(site, clock):
-    a, b = site(), site()
+    a, b = site(client=2), site(client=2)
     files = [await a.create(name) for name in (b"f", b"g", b"h")]
     for name in (b"f", b"g", b"h"):
         await remove(a, name)
@@ -135,7 +182,20 @@ async def test_a_full_annex_refuses_until_a_file_is_unlocked_or_long_untouched(s
     assert await b.take(lock(files[1]))
     b.link.is_up = False
     a.core.state.now += annex.KEPT_NS
-    assert await site().take(lock(files[2]))
+    assert await site(client=2).take(lock(files[2]))
+
+
+@pytest.mark.usefixtures("small_annex")
+async def test_a_client_cannot_fill_an_annex_for_others(site, clock):
+    greedy, a = site(), site()
+    files = [await a.create(name) for name in (b"f", b"g")]
+    for name in (b"f", b"g"):
+        await remove(a, name)
+    assert await greedy.take(lock(files[0]))
+    await fails(greedy.take(lock(files[1])), errno.ENOLCK)
+    assert await a.take(lock(files[1]))
+    assert not await a.take(lock(files[0]))
+    assert not await greedy.take(lock(files[1]))
 
 
 @pytest.mark.parametrize("odd", [{"name": b"\xff" * 24}, {"name": b"short"}, {"asked": 1 << 63}, {"held": ((9,),)}])
@@ -150,4 +210,4 @@ async def test_an_annex_takes_only_claims_that_others_can_read_and_ask(site, clo
 
     monkeypatch.setattr(Claims, "_update", forging)
     with pytest.raises((ValueError, TypeError), match=r"out of bounds|not a span"):
-        await Claims(a.core, a.core.client).lasting().publish(obj, claim, ALICE, is_new=True)
+        await Claims(a.core, a.core.client).lasting(lambda: 3600).publish(obj, claim, ALICE, is_new=True)

@@ -104,7 +104,7 @@ class Tree:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
         else:
             now = START_NS + self.sequence
-            has_lease = method.startswith("lease.") or method.endswith(PUBLISH)
+            has_lease = method.startswith(("lease.", IN_ANNEX)) or method.endswith(PUBLISH)
             lease = _lease(self.serial + (method == "lease.open")) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
