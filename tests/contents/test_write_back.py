@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import random
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,8 +13,10 @@ from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import block_pid
 from qunfs.vfs.journal import JournalFile
 from tests.contents.machines import opened
+from tests.contents.test_kernel import READERS, change
 from tests.fuse.conftest import refused
 from tests.fuse.holders import ASKING, fsync, running_site
+from tests.nfsd.guest_site import Server
 from tests.support.programs import eventually, stopped
 
 
@@ -77,14 +80,44 @@ def test_close_waits_for_no_server_and_fsync_for_all(site, holder, other, here):
     assert (other.view(here) / "conf").read_text() == text
 
 
-def test_the_next_mount_stores_the_blocks_of_a_killed_one(site, holder, other, here):
+def test_random_work_is_like_an_array_of_bytes_here_at_once_and_elsewhere_after_fsync(holder, other, here):
+    dice, model, path, queued = random.Random(1), bytearray(b"old"), here / "conf", 0
+    for turn in range(30):
+        with opened(path) as fd:
+            for _ in range(dice.randrange(4)):
+                change(fd, model, dice)
+        queued += carried(holder)
+        if turn % 10 == 9:
+            fsync(here)
+        with opened(other.view(path) if turn % 10 == 9 else path) as fd:
+            is_right = dice.choice(READERS)(fd, len(model)) == model
+        assert is_right, turn
+    assert queued
+
+
+def test_unmounting_stores_what_was_closed(holder, other, here):
+    text = replace_conf(here)
+    holder.umount()
+    assert (other.view(here) / "conf").read_text() == text
+
+
+@pytest.mark.parametrize("successor", ["mount", "nfs"])
+def test_the_next_user_of_the_folder_stores_the_blocks_of_a_killed_one(site, holder, other, here, successor, tmp_path):
     with without_blocks(site):
         (here / "first").write_bytes(os.urandom(100))  # its blocks wait in the socket, and all later ones in the mount
         text = replace_conf(here)
         holder.kill()
     assert carried(holder) > len(text)
+    assert text[:32].encode() not in holder.journal.read_bytes()
     assert (other.view(here) / "conf").read_text() == "old"
-    holder.start()
+    if successor == "mount":
+        holder.start()
+    else:
+        server = Server(site.cluster.directory, holder.client, tmp_path / "log")
+        try:
+            server.port()
+        finally:
+            server.kill()
     assert (other.view(here) / "conf").read_text() == text
 
 
