@@ -40,17 +40,17 @@ _APPENDING: Final = os.O_WRONLY | os.O_APPEND
 class Liar(Answerer):
     """Lies in one of the KINDS."""
 
-    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, once: Path | None = None) -> None:
-        """With ``once`` it lies only while that file exists, and adds a byte to it for each such put or get."""
+    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, cue: Path | None = None) -> None:
+        """With ``cue`` it lies only while that file exists, and adds a byte to it for each such put or get."""
         super().__init__(store, quorums)
-        self._kind, self._last, self._once = kind, b"", once
+        self._kind, self._last, self._cue = kind, b"", cue
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """What it says."""
         if not self._is_lying():
             return super().answer(client, request)
-        if self._once is not None and request.kind in (PUT, GET):
-            with contextlib.suppress(FileNotFoundError), open(os.open(self._once, _APPENDING), "wb") as tally:
+        if self._cue is not None and request.kind in (PUT, GET):
+            with contextlib.suppress(FileNotFoundError), open(os.open(self._cue, _APPENDING), "wb") as tally:
                 tally.write(b".")
         if self._kind == "silent":
             return None
@@ -66,7 +66,7 @@ class Liar(Answerer):
         return super().left(client, 0 if self._kind == "full" and self._is_lying() else disk_bytes)
 
     def _is_lying(self) -> bool:
-        return self._once is None or self._once.exists()
+        return self._cue is None or self._cue.exists()
 
     def _served(self, honest: Answer) -> Answer:
         old, self._last = self._last, honest[1]
@@ -104,13 +104,15 @@ def main() -> int:
     parser.add_argument("directory")
     parser.add_argument("--server", type=int, required=True)
     parser.add_argument("--kind", choices=KINDS, required=True, help="; ".join(map(" ".join, KINDS.items())))
-    parser.add_argument("--once", type=Path, metavar="FILE", help="lie only while FILE exists, and count in its size")
+    parser.add_argument(
+        "--while", dest="cue", type=Path, metavar="FILE", help="lie only while FILE exists, and count in its size"
+    )
     given = parser.parse_args()
     cluster = load(given.directory)
     if (honest := block_pid(cluster, given.server)) is not None:
         processes.send_signal(honest, signal.SIGKILL)
         processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
-    return process.run(cluster, given.server, False, partial(Liar, given.kind, once=given.once))
+    return process.run(cluster, given.server, False, partial(Liar, given.kind, cue=given.cue))
 
 
 if __name__ == "__main__":

@@ -279,27 +279,30 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--server", type=int, required=True, metavar="I", help="the replica's number")
     parser.add_argument("--kind", choices=[*KINDS, *relentless.KINDS], default="wrong-answers", help="how it lies")
     parser.add_argument("--durability", choices=("sync", "async"), default="sync")
-    parser.add_argument(
-        "--once", type=Path, metavar="FILE", help=f"lie only while FILE exists; for {', '.join(relentless.KINDS)}"
+    cues = parser.add_mutually_exclusive_group()
+    cues.add_argument(
+        "--once", type=Path, metavar="FILE", help=f"be honest until FILE exists; for {', '.join(relentless.KINDS)}"
     )
+    cues.add_argument("--while", dest="cue", type=Path, metavar="FILE", help="the same, and honest again without FILE")
     given = parser.parse_args(arguments)
-    if given.once is not None and given.kind not in relentless.KINDS:
-        parser.error(f"--kind {given.kind} lies from the beginning: leave out --once")
+    cue, lasts = given.once or given.cue, given.cue is None
+    if cue is not None and given.kind not in relentless.KINDS:
+        parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
         loaded = cluster.load(given.directory)
         loaded.data_directory(given.server)
         with processes.registered(loaded, given.server):
-            return _run(loaded, given.server, given.durability, _factory(given.kind, given.once))
+            return _run(loaded, given.server, given.durability, _factory(given.kind, cue, lasts))
     except QunfsError as error:
         print(f"qunfs: {error}", file=sys.stderr)
         return 1
 
 
-def _factory(kind: str, once: Path | None) -> Callable[..., Replica]:
+def _factory(kind: str, cue: Path | None, lasts: bool) -> Callable[..., Replica]:
     if kind in KINDS:
         return KINDS[kind]
-    return relentless.KINDS[kind] if once is None else partial(relentless.KINDS[kind], begun=once.exists)
+    return relentless.KINDS[kind] if cue is None else partial(relentless.KINDS[kind], begun=cue.exists, lasts=lasts)
 
 
 def _run(loaded: cluster.Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:

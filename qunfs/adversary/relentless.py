@@ -24,10 +24,10 @@ def always() -> bool:
 class Relentless(LyingReplica):
     """What such liars know, and what each of them can do; the kinds choose from it."""
 
-    def __init__(self, *arguments: Any, begun: Callable[[], bool] = always, **named: Any) -> None:
-        """Lies while ``begun`` says so, and is honest otherwise."""
+    def __init__(self, *arguments: Any, begun: Callable[[], bool] = always, lasts: bool = True, **named: Any) -> None:
+        """Lies once ``begun`` says so; unless that ``lasts``, only while it does."""
         super().__init__(*arguments, **named)
-        self._begun = begun
+        self._begun, self._lasts = begun, lasts
         self._lying = False
         self._newest: dict[int, int] = {}
         """The latest time that requests have shown of each object."""
@@ -38,7 +38,7 @@ class Relentless(LyingReplica):
 
     def hear(self, message: ToServer) -> None:
         """See what the others have, and whom the client goes by."""
-        self._lying = self._begun()
+        self._lying = (self._lasts and self._lying) or self._begun()
         if not isinstance(message, Update):
             return
         self.rounds += 1

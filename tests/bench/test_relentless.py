@@ -21,8 +21,8 @@ LIAR = 0
 class Meeting:
     """A liar among five honest replicas, and a client that talks to it and knows what the others have."""
 
-    def __init__(self, kind: str, begun: Callable[[], bool] = relentless.always) -> None:
-        self.world = InMemory(1, {LIAR: partial(relentless.KINDS[kind], begun=begun)})
+    def __init__(self, kind: str, begun: Callable[[], bool] = relentless.always, **named: bool) -> None:
+        self.world = InMemory(1, {LIAR: partial(relentless.KINDS[kind], begun=begun, **named)})
         self.hand: Attack = Barriers(WRITER, self.world.quorums, TARGET, Random(1))
         self.increment()
 
@@ -129,6 +129,14 @@ def test_all_are_honest_until_it_begins(kind: str) -> None:
     met.increment()
     assert met.read().history == met.world.history(LIAR)
     assert met.world.replicas[LIAR].counters["lies"] == 0
+
+
+@pytest.mark.parametrize(("named", "goes_on"), [({}, True), ({"lasts": False}, False)])
+def test_lying_outlasts_its_cue_unless_told_otherwise(named: dict[str, bool], goes_on: bool) -> None:
+    cue = [True]
+    met = Meeting("newer-barriers", begun=lambda: bool(cue), **named)
+    cue.clear()
+    assert (met.read().history != met.world.history(LIAR)) == goes_on
 
 
 def test_a_made_up_history_is_as_short_as_honest_ones() -> None:
