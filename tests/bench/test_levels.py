@@ -1,5 +1,6 @@
 """The table of fault levels, its sentences and its page, from made-up results."""
 
+import copy
 import json
 import re
 import threading
@@ -13,9 +14,11 @@ from qunfs.bench.harness.processor import Moment
 from qunfs.bench.harness.runs import Look, Timing, Window
 from qunfs.bench.harness.servers import ServerMoment
 from qunfs.bench.levels import places, turns
-from qunfs.bench.report import answers, levels, plots
+from qunfs.bench.levels.faults import Missed
+from qunfs.bench.report import answers, html_page, levels, plots
 from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import pace, postmark_trace
+from qunfs.cli.bench import report
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.records import record
 
@@ -193,3 +196,49 @@ def test_a_server_that_dies_does_not_pass_for_a_disturbance():
     before = Look(Moment(0, busy_s=100, stolen_s=0, ours_s=60), [ServerMoment(30, 1, {}), ServerMoment(30, 1, {})])
     after = Look(Moment(1, busy_s=101, stolen_s=0, ours_s=31), [ServerMoment(31, 1, {}), ServerMoment(0, 0, {})])
     assert Window(2, 1, before).figures(after, [1], 1, 0, 0, {})["foreign_cpu"] == 0
+
+
+def test_a_turn_that_its_fault_misses_costs_no_other_turn():
+    class Level:
+        name = "b=1"
+
+        def among(self, faults):
+            return faults
+
+    outcomes = {"healthy": [100, 200], "dead": [None, 50], "lying": [None, None]}
+
+    def trial(_level, fault):
+        if (per_s := left[fault].pop(0)) is None:
+            raise Missed("too short")
+        return measured("postmark", 1, fault, per_s)
+
+    given, said = ([Level()], list(outcomes), {"PostMark": trial}, Timing(0, repeat=2, attempts=1), str), []
+    left = copy.deepcopy(outcomes)
+    *_, records = turns.rounds(*given, on_miss=said.append)
+    assert [(one["fault"], one["ops_per_s"]) for one in records] == [("healthy", 150), ("dead", 50)]
+    assert len(said) == 3
+    left = copy.deepcopy(outcomes)
+    with pytest.raises(LocalError, match="round 1, PostMark, b=1, dead: too short"):
+        list(turns.rounds(*given))
+
+
+def test_a_fault_that_seems_to_speed_things_up_is_called_chance():
+    some = [measured("postmark", 1, "healthy", 100), measured("postmark", 1, "lying", 110)]
+    assert "110% with liars (more than 100% may be chance)" in answers.sentences(table_of(some))[2]
+
+
+@pytest.mark.parametrize(
+    "odd", [{"t": "<script>"}, {"n": "<script>"}, {"runs": [{"ops_per_s": "x"}, {}]}, {"parts": 1}, {"clients": None}]
+)
+def test_a_file_with_an_odd_value_is_named_and_text_stays_text(tmp_path, monkeypatch, odd):
+    monkeypatch.setattr(html_page, "plot", lambda *_: [])
+    text = "<script>\ud800"
+    whole = document("counter", [record("counter", 0, cluster=text, contents=text)], left_out=[text], command=text)
+    (tmp_path / "whole.json").write_text(as_text(whole))
+    (tmp_path / "odd.json").write_text(as_text(document("counter", [record("counter", 0) | odd])))
+    monkeypatch.setattr(report, "print_levels", len)
+    report.report(tmp_path)
+    made = (tmp_path / "report.html").read_text()
+    assert "odd.json" in made
+    assert "&lt;script&gt;" in made
+    assert "<script>" not in made

@@ -78,7 +78,7 @@ _LATER: Final = frozenset({"unix_connections"})
 """What documents may lack that were made before it was told."""
 REQUIRED: Final = (*CONFIGURATION, *(name for name in MEASURED if name not in _LATER), "runs")
 _KINDS: Final[Mapping[str, type | UnionType]] = {
-    "b": int | None,
+    **dict.fromkeys(("b", "t", "n"), int | None),
     "ops_per_s": int | float | None,
     "latency_us": Mapping | None,
     "runs": list,
@@ -191,7 +191,9 @@ def read(path: Path) -> Figures:
     return dict(made)
 
 
-def read_all(directory: Path, on_damage: Callable[[str], object] | None = None) -> list[Figures]:
+def read_all(
+    directory: Path, on_damage: Callable[[str], object] | None = None, reader: Callable[[Path], Figures] = read
+) -> list[Figures]:
     """All documents in a directory, by name; the JSON files of other programs are left alone.
 
     ``on_damage`` is told of each file that cannot be read.  Raises LocalError for such a file if nobody is told, and
@@ -205,7 +207,7 @@ def read_all(directory: Path, on_damage: Callable[[str], object] | None = None) 
     for path in files:
         if path.suffix == ".json" and not _is_foreign(path):
             try:
-                found.append(read(path))
+                found.append(reader(path))
             except LocalError as error:
                 if on_damage is None:
                     raise

@@ -30,6 +30,10 @@ _TRIES: Final = 3
 """On a busy machine a short run may be over before the fault has struck."""
 
 
+class Missed(LocalError):
+    """A fault has not met the workload."""
+
+
 class Faults:
     """The faults of one system, one run at a time."""
 
@@ -65,7 +69,7 @@ class Faults:
         return {"fault": fault, "struck": self.victims(fault)}
 
     def trial(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures:
-        """The record of one run, and what the fault did in it.  Raises LocalError unless it has met the workload."""
+        """The record of one run, and what the fault did in it.  Raises Missed unless it has met the workload."""
         assert self.among([fault]), "somebody's cluster must never be struck"
         if fault == HEALTHY:
             self._prepare(fault)
@@ -73,9 +77,7 @@ class Faults:
         for _ in range(_TRIES):
             if (one := self._struck(fault, measure)) is not None:
                 return one | self.described(fault)
-        raise LocalError(
-            f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer"
-        )
+        raise Missed(f"the run is too short for a fault of the servers {self.victims(fault)} to show; make it longer")
 
     def _struck(self, fault: str, measure: Callable[[Strike], Figures]) -> Figures | None:
         """None if most of the run was healthy, or the liars had no chance."""
@@ -157,7 +159,7 @@ class Faults:
             require_running(made, servers)
 
     def _launch_liar(self, server: int) -> None:
-        made, cue = self.system.cluster, ("--once", str(self._cue))
+        made, cue = self.system.cluster, ("--while", str(self._cue))
         self.system.launch(server, module="qunfs.adversary.malevolent", arguments=("--kind", LIAR, *cue))
         if made.replicates_contents:
             words = [str(made.directory), "--server", str(server), "--kind", BLOCK_LIAR, *cue]

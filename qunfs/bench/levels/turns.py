@@ -11,7 +11,7 @@ from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.rounds import blamed_on, over_rounds
 from qunfs.bench.harness.runs import Tell, Timing, undisturbed
 from qunfs.bench.levels import trials
-from qunfs.bench.levels.faults import Faults
+from qunfs.bench.levels.faults import Faults, Missed
 from qunfs.bench.workloads.counters.counter import Load
 from qunfs.bench.workloads.postmark.postmark import find_program
 from qunfs.host.fuse_checks import require_fuse
@@ -65,24 +65,33 @@ def rounds(
     timing: Timing,
     step: Tell,
     until: float = math.inf,
+    on_miss: Tell | None = None,
 ) -> Iterator[list[Figures]]:
     """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
 
-    Every other round has the levels in reverse.  No further round begins that would end after ``until``.
+    Every other round has the levels in reverse.  No further round begins that would end after ``until``.  With
+    ``on_miss``, a turn that its fault has missed is left out, and is no error.
     """
-    cells = [(name, fault, one) for name in named for fault in faults for one in levels if one.among([fault])]
-    done: list[list[Figures]] = []
+    cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
+        (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
+    }
     for number in range(1, timing.repeat + 1):
-        began, found = time.monotonic(), {}
+        began = time.monotonic()
         order = levels if number % 2 else levels[::-1]
         for name, fault, level in ((name, fault, one) for name in named for fault in faults for one in order):
             if (name, fault, level) in cells:
                 what = f"round {number}, {name}, {level.name}, {fault}"
                 step(what)
                 with blamed_on(what):
-                    found[name, fault, level] = undisturbed(partial(named[name], level, fault), timing.attempts, step)
-        done.append([found[cell] for cell in cells])
+                    try:
+                        found = undisturbed(partial(named[name], level, fault), timing.attempts, step)
+                    except Missed:
+                        if on_miss is None:
+                            raise
+                        on_miss(f"left out: {what}: the run was too short for the fault to show")
+                    else:
+                        cells[name, fault, level].append([found])
         seconds = time.monotonic() - began
-        yield over_rounds(done)
+        yield [one for done in cells.values() for one in over_rounds(done)]
         if time.monotonic() + seconds > until:
             return

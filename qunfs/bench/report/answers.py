@@ -50,8 +50,9 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
         return "Only one level was measured: give --faults 0-3, or report the results of several clusters together."
     with_liars = [level for level in levels if level.b]
     low, high = with_liars[:2] if len(with_liars) > 1 else levels[-2:]
+    servers = "as many servers" if high.n == low.n else f"{high.servers} instead of {low.n}"
     told = (
-        f"Going from {low.name} to {high.name} takes {high.servers} instead of {low.n}, and {_subject(measure)} is "
+        f"Going from {low.name} to {high.name} takes {servers}, and {_subject(measure)} is "
         f"{_change(table, measure, (high, HEALTHY), (low, HEALTHY))}"
     )
     if not all(table.value(level, LYING, measure) for level in (low, high)):
@@ -61,7 +62,7 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
-    costs = []
+    costs, most = [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
         kept = [
             value / (table.value(level, HEALTHY, measure) or 1)
@@ -69,10 +70,13 @@ def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
             if (value := table.value(level, fault, measure)) is not None
         ]
         if kept:
+            most = max(most, *kept)
             costs.append(f"{' to '.join(dict.fromkeys((f'{min(kept):.0%}', f'{max(kept):.0%}')))} with {who}")
     if not costs:
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
     told = f"Against the same level when healthy, {_subject(measure)} runs at {' and at '.join(costs)}"
+    if round(most, 2) > 1:
+        told += " (more than 100% may be chance)"
     stalls = [ms for level in levels for fault in (DEAD, LYING) if (ms := table.stall_ms(level, fault))]
     if stalls:
         told += f"; it stalled for {milliseconds(max(stalls))} at most"

@@ -151,7 +151,7 @@ def _section(document: Figures) -> str:
         _table(one["room"], (("what", at("what")), ("figure", at("figure")))) for one in results if "room" in one
     ]
     if document.get("left_out"):
-        levels = ", ".join(f"b={b}" for b in document["left_out"])
+        levels = html.escape(", ".join(f"b={b}" for b in document["left_out"]))
         blocks.append(f"<p class='small'>For want of time only counters were measured at {levels}.</p>")
     if any(one.get("disturbed") for one in results):
         blocks.append("<p class='small'>* others used more than 5 % of the processors at each attempt.</p>")

@@ -48,7 +48,7 @@ def plot_of(table: Table, measures: Sequence[Measure]) -> "Figure":
     """Some of those that can be :func:`plotted`, side by side."""
     require_matplotlib()
     panels = {_TITLES[measure]: _lines(table, measure) for measure in measures}
-    names = [level.name.replace(", ", "\n").replace(" (", "\n(") for level in table.levels]
+    names = [level.name.replace(", ", "\n").replace(" (", "\n(").replace("$", r"\$") for level in table.levels]
     return shares_plot(panels, names, f"where {table.levels[0].name}, healthy, is 1")
 
 

@@ -153,18 +153,20 @@ class Table:
         lines = [f"Shares are of {self.levels[0].name}, healthy. {self.conditions}."]
         if postmarks := self.of(POSTMARK):
             one = postmarks[0]
+            count = f"{one['transactions']:,} " if "transactions" in one else ""
             size = f" with {one['files']:,} files" if "files" in one else ""
             how = "" if one["variant"] == "fuse" else f" ({one['variant']})"
             caches = f" with caches of {kept:g} s" if (kept := one.get("kernel_timeout_s", 1)) != 1 else ""
-            lines.append(f"PostMark: transactions of that mail server benchmark{size}, on a mount{how}{caches}.")
+            lines.append(f"PostMark: {count}transactions of a mail server{size}, on a mount{how}{caches}.")
         else:
             lines.append(f"PostMark was not run{': ' * bool(self.without_postmark)}{self.without_postmark}.")
         if self.of(LATENCY) and self.of(THROUGHPUT):
             few, many = (counted(self.of(one)[0]["clients"], "client") for one in (LATENCY, THROUGHPUT))
             lines.append(f"Latency: the median time of an update, with {few}. Throughput: updates by {many}.")
         what = "PostMark's transactions" if self.waits is POSTMARK else "those updates"
-        strikes = " Faults strike during the run." * any(fault != HEALTHY for _, fault, _ in self.records)
-        lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.{strikes}")
+        lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.")
+        if any(fault != HEALTHY for _, fault, _ in self.records):
+            lines.append("Faults strike during the run. Speeds include the stall, so short runs overstate their cost.")
         lines.append(self._spread())
         if any(one["disturbed"] for one in self.records.values()):
             lines.append("* Disturbed: other programs used more than 5% of the processors.")

@@ -25,6 +25,7 @@ from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability
 from qunfs.cli.output import say
 from qunfs.compat.old_names import attributes_of
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.bench.system import System
@@ -128,9 +129,11 @@ def _levels(
     trials = turns.trials_of(plan, view.progress, with_postmark=not lack)
     with contextlib.ExitStack() as stack:
         levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
-        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until):
+        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, view.done):
             made = document("levels", records, quick=quick, without_postmark=lack)
             save(made, out / "levels.json")
+    if not records:
+        raise LocalError("no fault has shown in any run; leave out --quick")
     return made
 
 

@@ -1,15 +1,17 @@
 """``qunfs bench report``: one page from results."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any, Final
 
 import typer
 
 from qunfs.cli.bench.output import Figures
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
+
+_OF_ODD_VALUES: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
 
 
 def report(
@@ -33,21 +35,42 @@ def report(
 
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import read_all
+    from qunfs.bench.harness.document import read, read_all
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
     damaged: list[str] = []
 
     def on_damage(why: str) -> None:
-        damaged.append(why)
-        say(f"left out: {why}")
+        if why not in damaged:
+            damaged.append(why)
+            say(f"left out: {why}")
+
+    def made(reader: Callable[[Path], dict[str, Any]]) -> tuple[Sequence[Figures], str]:
+        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage, reader)]
+        return documents, page_of(documents, damaged)
 
     with interruptible():  # plots are drawn in a temporary directory
-        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage)]
-        write(directory / "report.html" if out is None else out, page_of(documents, damaged))
+        try:
+            documents, text = made(read)
+        except _OF_ODD_VALUES:
+            documents, text = made(_tried)
+        write(directory / "report.html" if out is None else out, text)
     if out is None or not out.exists() or out.is_file():  # not into a page that goes to standard output
         print_levels(documents)
+
+
+def _tried(path: Path) -> dict[str, Any]:
+    """A document of which a page can be made.  Raises LocalError.  Only its plots know a workload's fields."""
+    from qunfs.bench.harness.document import read
+    from qunfs.bench.report.html_page import page_of
+
+    made = read(path)
+    try:
+        page_of([made])
+    except _OF_ODD_VALUES as error:
+        raise LocalError(f"{path}: it has a value that makes no sense; measure again, or take the file away") from error
+    return made
 
 
 def print_levels(documents: Sequence[Figures]) -> None:
@@ -76,7 +99,7 @@ def print_levels(documents: Sequence[Figures]) -> None:
 def write(path: Path, text: str) -> None:
     """Write a page and say so.  Raises LocalError."""
     try:
-        path.write_text(text)
+        path.write_text(text, "utf-8", "replace")
     except OSError as error:
         raise LocalError(f"{path}: {error.strerror}; name another file") from error
     say(f"written: {path}")

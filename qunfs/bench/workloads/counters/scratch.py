@@ -14,7 +14,8 @@ from qunfs.driver.client import QuClient
 from qunfs.objects.ids import COUNTERS_MAX, FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
-_TRIES: Final = 4
+_TRIES: Final = 100
+"""A benchmark that is killed leaves its counters in use for ever."""
 _PATIENCE_S: Final = 30.0
 
 
@@ -25,7 +26,7 @@ def scratch_counters(servers: Replicas, counters_from: Callable[[int], Sequence[
     They are the last that there are, and the same for each run, so that they take room only once.
     """
     span = max(counters_from(0)) + servers.n
-    firsts = (FIRST_COUNTER + COUNTERS_MAX - span * (1 + number) for number in range(_TRIES))
+    firsts = (FIRST_COUNTER + COUNTERS_MAX - span * (1 + number) for number in range(min(_TRIES, COUNTERS_MAX // span)))
     first = next((one for one in firsts if not any(_value(servers, each) for each in set(counters_from(one)))), None)
     if first is None:
         raise LocalError("the cluster's last counters are in use; wait for other benchmarks to end")
