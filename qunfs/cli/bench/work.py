@@ -61,7 +61,7 @@ def work(
 
     The steps are untar, find, md5sum, git-commit, git-clone, git-status, make, rsync, rsync-again, rm and cold-read,
     which follows a remount and stays out of the mean.  They run on a mount, on a plain pyfuse3 passthrough and on the
-    directory beneath, in turns.  Each ends with an fsync of the top directory, and its result is checked.
+    directory beneath, in turns.  Each ends with an fdatasync of the top directory, and its result is checked.
     More run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten; rm-all
     removes the tree with what git-commit has added; postmark is a whole run of PostMark; cold-ls, cold-git-status and
     cold-rm each follow a remount.
