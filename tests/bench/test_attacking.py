@@ -56,14 +56,20 @@ def test_what_is_not_done_in_the_end_is_given_up_and_its_wait_counts() -> None:
     now = time.monotonic()
     schedule = Schedule(now, now + 0.01, now + 0.2)
     recorder = PatientRecorder(schedule, dict, lambda _: None)
-    ended = trio.run(run_loops, [trio.sleep_forever], schedule, recorder, 0.0)
+    began = []
+
+    async def wait() -> None:
+        began.append(time.monotonic())
+        await trio.sleep_forever()
+
+    ended = trio.run(run_loops, [wait], schedule, recorder, 0.0)
     assert not ended
     assert time.monotonic() - now < PATIENCE_S
     recorder.start()
     report = recorder.report()
     assert len(unpacked(report.latencies)) == 0
     (waited,) = unpacked(report.overdue)
-    assert waited >= 0.19e9
+    assert waited >= (now + 0.19 - began[0]) * 1e9
 
 
 def test_the_first_operation_counts_too() -> None:

@@ -18,7 +18,7 @@ from tests.support.local_qu import START_NS, LocalQu
 async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
     house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
     true = await house.stat(await house.make(ROOT, b"file"))
-    cache, gathering = AttributeCache(3600), SimpleNamespace(refused=0, spared=(), tell_lost_writes=lambda _: None)
+    cache, gathering = AttributeCache(3600), SimpleNamespace(refused=0, spared=(), tell_lost_writes=lambda *_: None)
     with closing(ContentStore(tmp_path)) as contents:
         files = Files(contents, cache, NameCache(lifetime_s=3600, now=cache.now), gathering=gathering)
         files.learn(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())

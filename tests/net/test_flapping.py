@@ -30,7 +30,7 @@ def client(bench: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def connection() -> Any:
-    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0)
+    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0, local=False)
 
 
 def pass_time(seconds: float) -> None:

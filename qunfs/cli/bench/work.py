@@ -81,6 +81,7 @@ def work(
     from qunfs.bench.system import interruptible, temporary_directory
     from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
     from qunfs.bench.workloads.work.turns import in_turns
+    from qunfs.host.fuse_checks import require_fuse
 
     names = chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step") if steps else NAMES
     if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
@@ -92,6 +93,7 @@ def work(
     clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, struck)
     others = places.rivals_of(rival)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
+    require_fuse()
     with interruptible(), sink(json_to, plot_to) as out, View() as view:
         records: list[dict[str, Any]] = []
         with places.rivals(others) as rivals, temporary_directory(place) as scratch:

@@ -4,7 +4,7 @@ from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
 from qunfs.delegation import holder
 from qunfs.objects import contents
-from qunfs.vfs.roots import Roots
+from qunfs.vfs import pauses
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -55,7 +55,11 @@ def everybody_gets_the_root() -> None:
 @mutant("a busy writer pauses", WHERE, f"{TESTS}::test_a_busy_writer_does_not_starve_another")
 def writers_never_pause() -> None:
     """Who has lost once loses for ever."""
-    replace(Roots._let_others_commit, _unchanged)
+
+    async def go_on(*_arguments: object) -> None:
+        pass
+
+    replace(pauses.after_winning, go_on)
 
 
 @mutant("a tree ends with its file", WHERE, "tests/contents/test_drafts.py::test_a_draft_is_like_an_array_of_bytes")

@@ -90,7 +90,7 @@ class Daemons:
 @contextlib.asynccontextmanager
 async def until_killed(*arguments):
     async with trio.open_nursery() as tasks:
-        yield ServerLocks(*arguments, tasks)
+        yield ServerLocks(*arguments, tasks, lambda: 3600)
         tasks.cancel_scope.cancel()
 
 
