@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from qunfs import native
 from qunfs.server.checkpoints import Checkpoints, roundest
 from qunfs.server.disk_rows import ROWS_MAX
 from qunfs.server.store import open_store
@@ -12,6 +13,8 @@ from tests.store.disks import fill as fill_disk
 from tests.store.test_forgetting import change
 
 START_MS = 1_800_000_000_123
+
+with_double = pytest.mark.skipif(bool(native.active()), reason="compiled code takes nothing but a real store")
 
 
 class Filling:
@@ -60,6 +63,7 @@ def checkpoints_of_six(every_ms, rows, plans):
     return [moment for store in stores for moment in store.made_at]
 
 
+@with_double
 @pytest.mark.parametrize(("every_ms", "rows"), [(2, 4), (3, 4), (5, 4), (3, 25), (7, 60)])
 def test_clients_wait_for_the_checkpoints_of_all_at_once(every_ms, rows):
     unplanned, planned = (checkpoints_of_six(every_ms, rows, plans) for plans in (False, True))
@@ -89,6 +93,7 @@ def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_m
     store.close()
 
 
+@with_double
 def test_little_is_left_in_the_log_however_long():
     clock = Clock()
     store = Filling(clock, ROWS_MAX // 8)
@@ -99,6 +104,7 @@ def test_little_is_left_in_the_log_however_long():
     assert store.made_at == []
 
 
+@with_double
 @pytest.mark.parametrize("step_ms", [0, -7, 10**9], ids=["stands", "runs back", "leaps"])
 def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
     clock = Clock()
