@@ -52,6 +52,10 @@ class Draft:
     def has_appends(self) -> bool:
         return self.appended_from is not None
 
+    def only_appended(self) -> bytes:
+        """All that was written, if all was appended; else nothing."""
+        return b"".join([data for _, data in self._steps]) if all(at is None for at, _ in self._steps) else b""
+
     @property
     def size(self) -> int:
         return max(self.base.size, self.end)

@@ -25,6 +25,8 @@ _FOLDED: Final = 3
 _BARRED: Final = 6
 _COMMIT: Final = 7
 """An update with blocks."""
+_REPEATED: Final = 8
+"""It holds the record of an append that takes the place of the first entry."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """After so many new bytes the journal is written anew, without what is done."""
 
@@ -44,12 +46,14 @@ class Entry:
 
     __slots__ = (
         "answer",
+        "appended",
         "before",
         "blocks",
         "fresh",
         "guard",
         "is_barred",
         "is_held",
+        "is_overtaken",
         "load",
         "member",
         "mtime",
@@ -72,18 +76,23 @@ class Entry:
         """Of a commit: the new ones, sealed, by name."""
         self.is_held = False
         """Whether it may not leave before they are stored."""
+        self.appended = b""
+        """Of a commit that only appends: its bytes, sealed."""
+        self.is_overtaken = False
+        """Whether it is held until those are laid over the file's present end."""
 
     @property
     def sent(self) -> Operation:
         """As a chain has it."""
         return unless_revoked(self.guard, self.member)
 
-    def carry(self, blocks: dict[bytes, bytes]) -> None:
+    def carry(self, blocks: dict[bytes, bytes], appended: bytes) -> None:
         """Have a commit wait for its blocks."""
+        self.appended = appended
         self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
 
     def block_bytes(self) -> int:
-        return 0 if self.blocks is None else sum([len(block) for block in self.blocks.values()])
+        return 0 if self.blocks is None else len(self.appended) + sum([len(block) for block in self.blocks.values()])
 
 
 class Backlog:
@@ -119,6 +128,8 @@ class Backlog:
             self._sending = (fields[1], fields[2], fields[3])
         elif fields[0] == _FOLDED:
             self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
+        elif fields[0] == _REPEATED:
+            self._replace_first(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _BARRED:
             self._bar(fields[1])
         else:
@@ -148,6 +159,17 @@ class Backlog:
 
     def _replace_last(self, entry: Entry) -> None:
         self.entries[-1] = entry
+
+    def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
+        """Have another commit of the same append instead of the first entry, which the replicas have refused."""
+        entry = Entry(commit, frozenset(), b"", 0.0)
+        entry.carry(blocks, self.entries[0].appended)
+        self._record(pack((_REPEATED, _record_of(entry))))  # if that fails, it is written anew before the next chain
+        self._replace_first(entry)
+
+    def _replace_first(self, entry: Entry) -> None:
+        self.carried += entry.block_bytes() - self.entries[0].block_bytes()
+        entry.load, self.entries[0] = self.entries[0].load, entry
 
     def _enter(self, entry: Entry) -> None:
         self.entries.append(entry)
@@ -251,7 +273,7 @@ def _entry_of(fields: list[Any]) -> Entry:
     entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:
-        entry.carry(fields[4])
+        entry.carry(fields[4], fields[5])
     elif len(fields) > 4:
         entry.guard = fields[4]
     return entry
@@ -259,7 +281,7 @@ def _entry_of(fields: list[Any]) -> Entry:
 
 def _record_of(entry: Entry) -> bytes:
     if entry.blocks is not None:
-        return pack((_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks))
+        return pack((_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks, entry.appended))
     if entry.guard:
         return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime, entry.guard))
     if entry.mtime is None:

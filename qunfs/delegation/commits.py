@@ -6,7 +6,8 @@ Replicas refuse one that has no stamp, so whatever goes wrong, no root names blo
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.delegation.conflicts import with_packed_argument
+from qunfs.delegation.conflicts import status_of, with_packed_argument
+from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.protocol.model.operation import Operation
 
@@ -26,3 +27,8 @@ def oldest_stamp(members: Sequence[Operation]) -> int:
     """Among the commits that have one; else 0."""
     stamps = [int.from_bytes(member.argument[-_STAMP_BYTES:], "big") for member in members if member.method == COMMIT]
     return min([stamp for stamp in stamps if stamp != NEVER], default=0)
+
+
+def has_lost_its_base(commit: Operation, refusal: bytes) -> bool:
+    """Whether it is refused for its old root, and not for want of a stamp."""
+    return status_of(refusal) is nfsstat3.RETRY and oldest_stamp([commit]) != 0

@@ -144,13 +144,15 @@ class Holder(Client):
             self.tenure.used = now
         return answers
 
-    def gather_here(self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None) -> bytes | None:
+    def gather_here(
+        self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None, appended: bytes = b""
+    ) -> bytes | None:
         """The answer of an update that is gathered, or that the copies refuse; else None.  See :meth:`chain_due`.
 
         A commit is gathered only with its new ``blocks``, which the caller then sees to (commits.py).
         """
         self._now = now
-        answer = self._gather(call, blocks) if self._may_gather(call) else None
+        answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
         if answer is not None:
             self.tenure.used = now
         return answer
@@ -184,10 +186,15 @@ class Holder(Client):
         """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
         return self.sender.due(bool(self._held_back) or not self.tenure.lease)
 
-    def submit_flush(self, now: float) -> int:
-        """The ticket of a completion that comes when all that has been gathered is at the replicas."""
+    def submit_flush(self, now: float, obj: int = 0) -> int:
+        """The ticket of a completion that comes when the replicas have all that is gathered, or that of one object."""
         self._now = now
-        return self._forward(_Request(self._new_ticket(), [], False, self.backlog.added, now))
+        after = self.backlog.last_of.get(obj, 0) if obj else self.backlog.added
+        return self._forward(_Request(self._new_ticket(), [], False, after, now))
+
+    def submit_ahead(self, call: Call, now: float) -> int:
+        """An update, or without a home a query, for which the backlog waits.  So it waits for nothing here."""
+        return super().submit_update(call, now) if call.home else super().submit_query([call], now)
 
     def resign(self, now: float) -> None:
         """Send what is gathered, give the lease back, and take no other."""
@@ -290,7 +297,7 @@ class Holder(Client):
         has_room = len(self.backlog.entries) < BACKLOG_MAX and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_room and self.sender.has_time(self.tenure.opening_s) and not call.everyone and self._knows(call)
 
-    def _gather(self, call: Call, blocks: dict[bytes, bytes] | None) -> bytes | None:
+    def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns, self.tenure.lease)
@@ -309,7 +316,7 @@ class Holder(Client):
             entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
             entry.before = row if call.method == SETATTR else None
         if blocks is not None:
-            entry.carry(blocks)
+            entry.carry(blocks, appended)
         if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, method, views):
             return None
         for obj, view in views.items():

@@ -6,6 +6,7 @@ from typing import Final
 import msgpack
 
 from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.commits import has_lost_its_base
 from qunfs.delegation.conflicts import (
     describe,
     named_by,
@@ -47,6 +48,8 @@ class Sender:
         """The objects of those that took no effect at all, and removed files to which others may have given a name."""
         self.on_lost_writes: Callable[[int], None] | None = None
         """Gets each file whose writes the replicas have refused to hear of."""
+        self.on_overtaken: Callable[[], None] | None = None
+        """Called when the first entry has become so."""
         self._drop_barred()
 
     def has_time(self, guess_s: float) -> bool:
@@ -115,8 +118,9 @@ class Sender:
         return agrees
 
     def _stopped_at(self, place: int, refusal: bytes) -> None:
-        member = self._backlog.entries[place].member
-        writes = only_the_writes(member, refusal, self._backlog.entries[place].mtime)
+        entry = self._backlog.entries[place]
+        member = entry.member
+        writes = only_the_writes(member, refusal, entry.mtime)
         instead = under_another_name(member, refusal)
         if writes is not None:
             if sets_rights(member):
@@ -124,6 +128,11 @@ class Sender:
                 self.spared.add(member.home)
                 self._tell(f"{describe(member)}: another client has changed the file; mode and owner stay as they are")
             self._backlog.finish(place, writes)
+        elif entry.appended and has_lost_its_base(member, refusal):
+            self._backlog.finish(place)
+            entry.is_held = entry.is_overtaken = True
+            if self.on_overtaken is not None:
+                self.on_overtaken()
         elif instead is None:
             self._lose(member, status_of(refusal).name)
             self._backlog.finish(place + 1)

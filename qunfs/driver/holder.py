@@ -79,11 +79,11 @@ class HoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         return None if self.observers else holder.contents_here(obj, credentials, time.monotonic())
 
-    def gather_commit(self, call: Call, blocks: dict[bytes, bytes]) -> bytes | None:
+    def gather_commit(self, call: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes | None:
         """Its answer, unless it cannot be gathered.  It is not due before the caller has stored its blocks."""
         holder, began = self.holder, time.monotonic()
         holder.wall_ns = WALL.now()
-        answer = holder.gather_here(call, began, blocks)
+        answer = holder.gather_here(call, began, blocks, appended)
         if self.observers and answer is not None:
             tell(self.observers, Observed("update", [call], answer, time.monotonic() - began, True))
         return answer
@@ -100,10 +100,15 @@ class HoldingClient(QuClient):
         if not any(entry.is_held for entry in self.holder.backlog.entries):
             super()._wait_alone(waiter)
 
-    async def flush(self) -> None:
-        """Wait until the replicas have all that was gathered.  Raises what keeps it from them."""
+    async def flush(self, obj: int = 0) -> None:
+        """Wait until the replicas have all that was gathered, or that of one object.  Raises what keeps it away."""
         self._client.wall_ns = WALL.now()
-        await self._finish(self.holder.submit_flush(time.monotonic()))
+        await self._finish(self.holder.submit_flush(time.monotonic(), obj))
+
+    async def ahead(self, call: Call) -> Any:
+        """What :meth:`update` or :meth:`query` returns, without waiting for what was gathered."""
+        self._client.wall_ns = WALL.now()
+        return await self._finish(self.holder.submit_ahead(call, time.monotonic()))
 
     async def resign(self) -> None:
         """Flush, and give the lease back."""

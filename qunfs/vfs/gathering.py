@@ -129,10 +129,10 @@ class Gathering:
         if self._client is not None and self._client.holder.backlog.entries:
             self._client.hurry()
 
-    async def flush(self) -> None:
-        """Wait until the replicas have all that was acknowledged."""
+    async def flush(self, obj: int = 0) -> None:
+        """Wait until the replicas have all that was acknowledged, or that of one object."""
         if self._client is not None and self._client.holder.backlog.entries:
-            await self._client.flush()
+            await self._client.flush(obj)
 
     async def sync(self) -> None:
         """The same, and EIO if they have refused some of it for which no call had failed when this one began."""

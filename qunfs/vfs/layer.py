@@ -29,7 +29,7 @@ from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.roots import is_replicated, may_be_outdated, root_ctime
+from qunfs.vfs.roots import is_behind, is_replicated, may_be_outdated
 from qunfs.vfs.tails import forget_appends
 from qunfs.vfs.taking_over import TakingOver
 
@@ -214,7 +214,7 @@ class FileLayer:
 
     async def catch_up(self, file: OpenFile) -> None:
         """Have the bytes of a replicated file that its attributes promise, and all of them in their final place."""
-        if root_ctime(file) != file.known.ctime:
+        if await is_behind(file, self._files):
             with suppress(StatusError):
                 await self._contents.fetch(file, file.opener)
         if file.draft is not None and file.draft.has_appends:

@@ -87,6 +87,8 @@ class ReplicatedState:
     """Whether that write is known to be over."""
     queued: Draft | None = field(default=None, kw_only=True)
     """Without write-back: the draft of a queued commit, until the replicas have taken that."""
+    is_provisional: bool = field(default=False, kw_only=True)
+    """Whether the draft's base has appends that were still queued, and may go elsewhere."""
 
 
 @dataclass(eq=False, slots=True)

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from qunfs.blocks.vault import Servers
+from qunfs.blocks.vault import Vault
 from qunfs.delegation.backlog import Entry
 from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
 from qunfs.delegation.sender import DRAIN_S
@@ -19,6 +19,8 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.objects.contents import FRESH_NS
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.repeating import Repeating
 
 log = logging.getLogger(__name__)
 
@@ -41,10 +43,11 @@ class Outbox:
     """Of a mount with replicated contents.  :meth:`run` must go on for as long as its queue is sent."""
 
     def __init__(
-        self, client: HoldingClient, servers: Servers, space: Callable[[], float], grace_s: Callable[[], float]
+        self, client: HoldingClient, vault: Vault, space: Callable[[], float], grace_s: Callable[[], float]
     ) -> None:
         self._client, self._holder = client, client.holder
-        self._servers, self._space, self._grace_s = servers, space, grace_s
+        self._servers, self._space, self._grace_s = vault.servers, space, grace_s
+        self._repeating = Repeating(client, vault)
         self._allowed: float = _CARRIED_MIN
         """What the block servers take well within a recall, by the last time."""
         self.refusals: Final[dict[int, tuple[Credentials, Exception]]] = {}
@@ -56,10 +59,10 @@ class Outbox:
         """For a commit with about so many bytes of blocks."""
         return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
 
-    def queue(self, commit: Call, blocks: dict[bytes, bytes]) -> bytes:
-        """Its answer.  Raises NotQueued."""
+    def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
+        """Its answer.  ``appended``: the sealed bytes of one that only appends.  Raises NotQueued."""
         has_room = self.has_room(sum(map(len, blocks.values())))
-        answer = self._client.gather_commit(commit, blocks) if has_room else None
+        answer = self._client.gather_commit(commit, blocks, appended) if has_room else None
         if answer is None:
             raise NotQueued
         self._has_work.set()
@@ -73,18 +76,30 @@ class Outbox:
                     return entry.blocks[name]
         return None
 
+    def has_appends(self, obj: int) -> bool:
+        """Whether a file has some in the queue, where they can still move."""
+        backlog = self._holder.backlog
+        return obj in backlog.last_of and any(entry.appended and entry.member.home == obj for entry in backlog.entries)
+
+    def _wake(self) -> None:
+        self._has_work.set()
+        self._is_awaited.set()
+
     def _hurry(self) -> None:
         if self._has_work.is_set():
             self._is_awaited.set()
 
     async def run(self, scope: trio.CancelScope, delay_s: float) -> None:
         """Until the scope is cancelled.  Blocks wait so long for others, unless somebody waits for them."""
+        self._holder.sender.on_overtaken = self._wake
         with scope:
             await self._run(delay_s)
 
     async def _run(self, delay_s: float) -> None:
         while True:
             self._has_work, self._is_awaited = trio.Event(), trio.Event()
+            if (entries := self._holder.backlog.entries) and entries[0].is_overtaken:
+                await self._repeat(entries[0])
             commits = [entry for entry in self._holder.backlog.entries if entry.blocks is not None]
             if due := self._hold_stale(commits):
                 await self._store(due)
@@ -93,6 +108,13 @@ class Outbox:
             if delay_s:
                 with trio.move_on_after(delay_s):
                     await self._is_awaited.wait()
+
+    async def _repeat(self, entry: Entry) -> None:
+        try:
+            await self._repeating.repeat(entry, WALL.now())
+        except (StatusError, OSError, QunfsError) as error:
+            entry.is_overtaken = False
+            self._give_up(entry, error)
 
     def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
         """All that are held then."""
@@ -111,15 +133,21 @@ class Outbox:
             if len(commits) > 1:  # it may be about one of them
                 for entry in commits:
                     await self._store([entry])
-                return
-            commit = commits[0].member
-            log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
-            self.refusals[commit.home] = commit.credentials, error.with_traceback(None)
-            stored = NEVER
+            else:
+                self._give_up(commits[0], error)
         else:
             self._note_pace(sum(map(len, blocks.values())), trio.current_time() - began)
+            self._let_go(commits, stored)
+
+    def _give_up(self, entry: Entry, error: Exception) -> None:
+        commit = entry.member
+        log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
+        self.refusals[commit.home] = commit.credentials, error.with_traceback(None)
+        self._let_go([entry], NEVER)
+
+    def _let_go(self, commits: list[Entry], stored: int) -> None:
         for entry in commits:
-            entry.member, entry.is_held = stamped(entry.member, stored), False
+            entry.member, entry.is_held = stamped(entry.member, stored), entry.is_overtaken
         self._client.wake()
 
     def _note_pace(self, size: int, taken_s: float) -> None:
@@ -132,11 +160,11 @@ class Outbox:
 class Queuing:
     """An update core for one commit, which it puts into an outbox."""
 
-    def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes]) -> None:
-        self._outbox, self._blocks = outbox, blocks
+    def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
+        self._outbox, self._blocks, self._appended = outbox, blocks, appended
 
     async def update(self, call: Call) -> bytes:
-        return self._outbox.queue(call, self._blocks)
+        return self._outbox.queue(call, self._blocks, self._appended)
 
     async def query(self, *_: Call) -> list[Answer]:
         raise NotQueued

@@ -11,10 +11,12 @@ import trio
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.objects.notes import PAUSE_MS_MAX
-from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import may_give_up
 
+ATTEMPTS: Final = 1024
+"""Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
 _PATIENCE: Final = 4
 """Attempts that a commit loses before it asks."""
 _WISHED_ATTEMPTS: Final = 4
@@ -24,8 +26,7 @@ _WISHED_ATTEMPTS: Final = 4
 async def after_losing(service: MetadataService, who: Credentials, obj: int, lost: int, attempt_s: float) -> None:
     """``lost`` counts the attempts before this one."""
     if lost + 1 >= _PATIENCE:
-        with suppress(OperationRefused):  # the replicas keep no notes yet
-            await service.note(who, obj, pause_ms=_wish_ms(attempt_s))
+        await service.note(who, obj, pause_ms=_wish_ms(attempt_s))
 
 
 async def after_winning(

@@ -25,7 +25,7 @@ from qunfs.vfs.local import name_contents
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.reports import Reports
-from qunfs.vfs.roots import Roots, is_replicated, root_ctime
+from qunfs.vfs.roots import Roots, is_behind, is_replicated, root_ctime
 from qunfs.vfs.space import Space
 
 log = logging.getLogger(__name__)
@@ -106,7 +106,7 @@ class ReplicatedContents:
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
         file = handle.file
         with self._kernel.waiting(handle):
-            if is_replicated(file) and root_ctime(file) != file.known.ctime:  # stat(2) may have shown a newer size
+            if is_replicated(file) and await is_behind(file, self._files):
                 await self._catch_up(handle)
             if not is_replicated(file):
                 return await self._local.read(handle, offset, size)

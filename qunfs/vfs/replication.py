@@ -63,7 +63,7 @@ def outbox_of(client: HoldingClient | None, access: BlockAccess | None) -> Outbo
     if client is None or access is None:
         return None
     space = (lambda: math.inf) if access.gauge is None else access.gauge.space
-    return Outbox(client, access.servers, space, access.grace_s)
+    return Outbox(client, Vault(access.servers, access.seal), space, access.grace_s)  # it outlasts the mount's cache
 
 
 @contextlib.asynccontextmanager

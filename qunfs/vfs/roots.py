@@ -12,11 +12,10 @@ import trio
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Vault
 from qunfs.driver.wall_clock import WALL
-from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused, OutcomeUnknown
+from qunfs.protocol.model.errors import OperationGivenUp, OutcomeUnknown
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs import pauses
 from qunfs.vfs.cheap_lock import may_give_up
@@ -25,9 +24,9 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import OpenFile, ReplicatedState
 from qunfs.vfs.outbox import NotQueued, Queuing
+from qunfs.vfs.pauses import ATTEMPTS
+from qunfs.vfs.repeating import ask_for_root
 
-ATTEMPTS: Final = 1024
-"""Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 """A larger commit is part of a stream, and would only push other blocks out of the cache."""
 
@@ -50,6 +49,17 @@ def may_be_outdated(file: OpenFile, files: Files) -> bool:
     if not (is_replicated(file) and files.is_here(file.known)):
         return False
     return root_ctime(file) != file.known.ctime or files.cached(file.object) is None
+
+
+async def is_behind(file: OpenFile, files: Files) -> bool:
+    """Whether a reader must ask for the root: stat(2) may have shown a newer size, or queued appends may have moved.
+
+    It waits for those, or a follower would miss bytes and repeat others.
+    """
+    if file.replicated is None or not file.replicated.is_provisional or file.removed:
+        return root_ctime(file) != file.known.ctime
+    await files.gathering.flush(file.object)
+    return True
 
 
 class Roots:
@@ -84,7 +94,9 @@ class Roots:
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
         """Learn the present attributes, and lay the draft over the present root; whether that could be had."""
         obj, asked = file.object, self._files.cache.now()
-        status, attributes, root = await self._ask(obj, who)
+        status, attributes, root = self._files.gathering.contents(obj, who) or await ask_for_root(
+            self._service, obj, who
+        )
         if attributes is None:
             self._files.check_itself(status, obj)
             return False
@@ -107,15 +119,6 @@ class Roots:
             return False
         return await self.follow(file, who) and self.draft_of(file).base != base
 
-    async def _ask(self, obj: int, who: Credentials) -> CONTENTSres:
-        """In the owner's name if need be: a descriptor outlasts a chmod, and a writer needs the old blocks too."""
-        result = self._files.gathering.contents(obj, who) or await self._service.contents(who, obj)
-        seen = result.obj_attributes
-        if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
-            with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-                return await self._service.contents(Credentials(seen.uid, seen.gid), obj)
-        return result
-
     def _belongs_in_blocks(self, file: OpenFile, attributes: fattr3) -> bool:
         """A file without a store may have writes in the folder that a killed mount has not reported."""
         if attributes.store:
@@ -135,23 +138,26 @@ class Roots:
                 file.mtime = max(self._files.now_ns(), WALL.after(max(ctime, file.mtime)))
                 self._kernel.invalidate(file.object)
         self._kernel.followed(file.object, version)
+        outbox = self._files.gathering.outbox
+        state.is_provisional = outbox is not None and outbox.has_appends(file.object)
         state.root_ctime = ctime
 
     async def queue(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
-        """What :meth:`commit` does, without waiting for any server; False if that cannot be, and nothing was done.
-
-        Not for appends: if others went ahead, nobody would be there to repeat them at the new end.
-        """
+        """What :meth:`commit` does, without waiting for any server; False if that cannot be, and nothing was done."""
         state, size = file.replicated, None if new.wrote else new.size
-        if state is None or state.basis is not None or state.draft.has_appends or not is_replicated(file):
+        if state is None or state.basis is not None or not is_replicated(file):
             return False
         draft, base, asked = state.draft, state.draft.base, self._files.cache.now()
         outbox = self._files.gathering.outbox_for(file.object, draft.held, is_empty=not base.size)
         if outbox is None:
             return False
+        appended = draft.only_appended() if self._may_queue_appends(file, new) else b""
+        if draft.has_appends and not appended:
+            return False
         try:
             version, batch = await draft.seal(size)
-            service = self._service.through(Queuing(outbox, batch.sealed))
+            sealed = appended and self._vault.seal.seal(appended)
+            service = self._service.through(Queuing(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             status, wcc = await service.commit(who, file.object, new, base, version.root, self._files.now_ns())
         except (NotQueued, OSError):
@@ -162,7 +168,15 @@ class Roots:
             state.queued = copy.copy(draft)
             self._files.gathering.afterwards(file.object, partial(setattr, state, "queued", None))
         self._committed(file, version, wcc.after, asked)
+        if appended:
+            state.is_provisional = True
+            self._kernel.misplaced(file)  # so that no reader finds them in its pages
         return True
+
+    def _may_queue_appends(self, file: OpenFile, new: sattr3) -> bool:
+        """A repetition sets no mode, owner or chosen time, and a reader would have to wait for it anyway."""
+        is_plain = new.wrote and bool(new.when) and new.mode is None
+        return is_plain and file.handles <= 1 and not (file.can_be_mapped or self._files.gathering.joins_changes)
 
     async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> None:
         """SETATTR with all that was written, and with ``new.size`` unless ``new.wrote``.  The lock is held."""

@@ -133,6 +133,9 @@ class Worker:
             self._linger()
             if keeps:
                 os.fsync(fd)
+        if self._writes_back and not keeps:
+            self._linger()
+            sync_names()
 
     def empty(self, log):
         if self._dice.random() < 0.5:

@@ -138,10 +138,53 @@ def test_a_commit_that_another_has_overtaken_replaces_no_file(holder, other, her
     assert [(other.view(here) / name).read_text() for name in ("tmp", "conf")] == ["theirs", "old"]
 
 
-def test_appends_are_not_queued(holder, other, here):
-    with (here / "conf").open("a") as file:
-        file.write("er")
-    assert (other.view(here) / "conf").read_text() == "older"
+def append(path, *texts):
+    for text in texts:
+        with path.open("a") as file:
+            file.write(text)
+
+
+def test_appends_and_removals_wait_for_no_server(site, holder, other, here):
+    with without_blocks(site):
+        append(here / "conf", " one", " two")
+        append(here / "gone", "one", "two")
+        (here / "gone").unlink()
+        assert (here / "conf").stat().st_size == len("old one two")
+    assert (here / "conf").read_text() == (other.view(here) / "conf").read_text() == "old one two"
+
+
+@pytest.mark.parametrize("how", ["stopped", "killed"])
+def test_appends_that_another_has_overtaken_arrive_behind_its(holder, other, here, how):
+    append(here / "conf", " one", " two")
+    assert carried(holder)
+    assert b" one" not in holder.journal.read_bytes()
+    with stopped(holder.process.pid):
+        append(other.view(here) / "conf", " theirs")
+    if how == "killed":
+        holder.kill()
+        holder.start()
+    append(here / "conf", " three")
+    fsync(here / "conf")
+    assert (here / "conf").read_text() == (other.view(here) / "conf").read_text() == "old theirs one two three"
+
+
+def test_no_reader_finds_an_append_where_it_does_not_stay(holder, other, here):
+    with ThreadPoolExecutor(1) as threads:
+        append(here / "conf", " one")
+        with (here / "conf").open("rb", 0) as follower:
+            assert carried(holder)
+            with stopped(holder.process.pid):
+                append(other.view(here) / "conf", " theirs")
+                reading = threads.submit(follower.read, 7)
+            assert reading.result() + follower.read() == b"old theirs one"
+
+
+def test_an_append_whose_blocks_are_refused_fails_the_next_fsync(site, holder, other, here):
+    os.kill(block_pid(site.cluster, 0), signal.SIGSTOP)
+    append(here / "conf", " never stored")
+    with lying(site.cluster, 0, "full"), refused(errno.EIO):
+        fsync(here)
+    assert (here / "conf").read_text() == (other.view(here) / "conf").read_text() == "old"
 
 
 def test_nothing_is_queued_under_a_lock(holder, other, here):

@@ -10,15 +10,16 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.draft import Draft
+from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Batch, Vault
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs import outbox
+from qunfs.vfs import outbox, pauses
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.gathering import Gathering
 from tests.contents.conftest import SEAL, Blocks
@@ -46,9 +47,17 @@ def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
     """Runs an outbox for a moment."""
     monkeypatch.setattr(outbox, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
 
+    boxes = {}
+
     async def run(actor: Actor) -> None:
-        client = SimpleNamespace(holder=actor.client, wake=actor.go_on)
-        await outbox.Outbox(client, blocks, lambda: 1e12, lambda: DAY_S).run(trio.move_on_after(0.1), 0)
+        async def ahead(call):
+            ticket = actor.client.submit_ahead(call, actor.now())
+            actor.go_on()
+            return actor.end(ticket).result
+
+        client = SimpleNamespace(holder=actor.client, wake=actor.go_on, ahead=ahead)
+        box = boxes.setdefault(actor, outbox.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, lambda: DAY_S))
+        await box.run(trio.move_on_after(0.1), 0)
 
     return run
 
@@ -176,9 +185,107 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
     assert successor.log
 
 
+def draft_at(actor: Actor, blocks: Blocks) -> Draft:
+    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), Draft(Vault(blocks, SEAL))
+    draft.begin_at(Version(reply.result, reply.attributes(FILE).size))
+    return draft
+
+
+async def append(actor: Actor, blocks: Blocks, *parts: bytes) -> None:
+    """A holder queues them."""
+    draft = draft_at(actor, blocks)
+    for part in parts:
+        draft.append(part)
+        version, batch = await draft.seal()
+        changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
+        argument = (changes, None, *draft.base, version.root, actor.harness.clock.wall_ns(0))
+        call = replace(commit(FILE), argument=pack(argument))
+        if actor.lease:
+            assert parse_answer(actor.client.gather_here(call, actor.now(), batch.sealed, SEAL.seal(part))).ok
+        else:
+            await batch.store()
+            assert actor.do(call).ok
+        draft.begin_at(version)
+
+
+async def turn(actor: Actor, store) -> None:
+    await store(actor)
+    backlog = actor.client.backlog
+    actor.harness.until(lambda: not backlog.entries or backlog.is_held())
+
+
+async def drained(actor: Actor, store, blocks: Blocks) -> bytes:
+    """What the file has then."""
+    for _ in range(50):
+        if actor.client.backlog.entries:
+            await turn(actor, store)
+    assert (len(actor.client.backlog.entries), actor.client.backlog.carried) == (0, 0)
+    return await draft_at(actor.harness.other, blocks).read(0, 999)
+
+
+async def overtaken(holder: Actor, blocks: Blocks, theirs: bytes = b"theirs ") -> Actor:
+    """The successor of a holder that was killed with two appends."""
+    await append(holder, blocks, b"one ", b"two ")
+    holder.is_stopped = True
+    await append(holder.harness.other, blocks, theirs)
+    return holder.restart()
+
+
+@pytest.mark.parametrize("theirs", [b"theirs ", b"one ", b"one two "])
+async def test_overtaken_appends_go_to_the_present_end(holder, blocks, store, theirs) -> None:
+    successor = await overtaken(holder, blocks, theirs)
+    assert await drained(successor, store, blocks) == theirs + b"one two "
+    assert (successor.log, successor.client.sender.refused) == ([], 0)
+
+
+@pytest.mark.parametrize("turns", range(3))
+@pytest.mark.parametrize("lost", ["send", "receive"])
+async def test_a_kill_during_the_repetition_loses_and_doubles_none(stage, holder, blocks, store, turns, lost) -> None:
+    successor = await overtaken(holder, blocks)
+    for _ in range(turns):
+        await turn(successor, store)
+    put = blocks.put
+    blocks.put = lambda some: setattr(successor, lost, lambda *_: None) or put(some)  # just before its chain leaves
+    await store(successor)
+    stage.wait(0.1)
+    successor.is_stopped = True
+    blocks.put = put
+    await append(stage.other, blocks, b"more ")
+    last = successor.restart()
+    words = (await drained(last, store, blocks)).split()
+    words.remove(b"more")
+    assert (words, last.log) == ([b"theirs", b"one", b"two"], [])
+
+
+async def test_an_append_that_cannot_be_repeated_is_reported(holder, blocks, store) -> None:
+    successor, lost = await overtaken(holder, blocks), []
+    successor.client.sender.on_lost_writes = lost.append
+    await turn(successor, store)
+    assert successor.client.backlog.entries[0].is_overtaken
+    blocks.is_full = True
+    assert await drained(successor, store, blocks) == b"theirs "
+    assert (lost, successor.client.sender.refused) == ([FILE, FILE], 2)
+
+
+async def test_an_append_that_keeps_losing_asks_for_a_pause_and_ends(stage, holder, blocks, store, monkeypatch) -> None:
+    monkeypatch.setattr(pauses, "ATTEMPTS", 5)
+    successor, put = await overtaken(holder, blocks), blocks.put
+
+    async def beside_another(some: dict) -> None:
+        blocks.put = put
+        await append(stage.other, blocks, b"x")
+        await put(some)
+        blocks.put = beside_another
+
+    blocks.put = beside_another
+    assert (await drained(successor, store, blocks)).rstrip(b"x") == b"theirs "
+    assert successor.client.sender.refused == 2
+    assert stage.other.do(stat(FILE)).attributes(FILE).pause_ms
+
+
 async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks, store) -> None:
     sent = trio.Event()
-    gathering = Gathering(SimpleNamespace(holder=holder.client, flush=sent.wait))
+    gathering = Gathering(SimpleNamespace(holder=holder.client, flush=lambda _: sent.wait()))
 
     async def sync() -> None:
         with pytest.raises(StatusError):
@@ -226,7 +333,7 @@ def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None
 
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = Vault(blocks, SEAL)
-    vault.unstored = outbox.Outbox(SimpleNamespace(holder=holder.client), blocks, float, float).find
+    vault.unstored = outbox.Outbox(SimpleNamespace(holder=holder.client), vault, float, float).find
     stored, queued = Batch(vault), Batch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
@@ -240,4 +347,5 @@ async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder,
     ("size", "space", "fits"), [(9, 1e9, True), (outbox.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)]
 )
 def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
-    assert outbox.Outbox(SimpleNamespace(holder=holder.client), blocks, lambda: space, float).has_room(size) is fits
+    box = outbox.Outbox(SimpleNamespace(holder=holder.client), Vault(blocks, SEAL), lambda: space, float)
+    assert box.has_room(size) is fits

@@ -1,5 +1,6 @@
 """Broken rules of queued commits, by their numbers."""
 
+from qunfs.delegation import commits
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder
 from qunfs.vfs.outbox import Outbox
@@ -33,3 +34,9 @@ def waiting_renames_go_on() -> None:
 def barred_only_in_memory() -> None:
     """The next mount sends the rename."""
     returns(Backlog._record, True, inside=Backlog.bar)
+
+
+@mutant("7: an append is repeated", WHERE, f"{TESTS}::test_overtaken_appends_go_to_the_present_end")
+def overtaken_appends_are_dropped() -> None:
+    """A line of a log is missing."""
+    returns(commits.has_lost_its_base, False)
