@@ -1,6 +1,7 @@
 """Calling the methods of claims and bells.  Errors of the update core pass through."""
 
 import contextlib
+import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import type_of
 from qunfs.objects.lock_names import annex_of, badge_of, bell_of, client_of, ledger_of
 from qunfs.objects.locks import ASK, HEAR, LABEL_BYTES_MAX, LOOK, PUBLISH, REVOKE
+from qunfs.objects.state import ACCESS
 from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.lease import LEASE_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials, QueryUpdate
@@ -38,6 +40,8 @@ class Claim(NamedTuple):
     """The replicas add these to the held ones as soon as they can."""
     queued: tuple[Span, ...] = ()
     """Waiters behind owners of the same locker; only for showing."""
+    access: bytes = b""
+    """The file's owner, group and mode when the replicas made it."""
 
     @property
     def client(self) -> int:
@@ -48,7 +52,8 @@ class View(NamedTuple):
     """A file's claims after a method.  The status is STALE if the file is removed; they are its last ones then."""
 
     status: nfsstat3
-    owner: Credentials
+    access: bytes
+    """Empty if the file is buried."""
     claims: tuple[Claim, ...]
 
     def named(self, name: bytes) -> Claim | None:
@@ -72,8 +77,8 @@ class Claims:
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
 
-    def lasting(self, bury_after_s: Callable[[], float]) -> "LastingClaims":
-        return LastingClaims(self._core, self._client, bury_after_s)
+    def lasting(self, bury_after_s: Callable[[], float], last_access: Callable[[], bytes]) -> "LastingClaims":
+        return LastingClaims(self._core, self._client, bury_after_s, last_access)
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[View]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
@@ -110,39 +115,50 @@ class Claims:
     async def _update(
         self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = (), lease: bytes = b""
     ) -> View:
-        """In the owner's name if need be: a descriptor outlasts a chmod."""
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
-        view = await self._send(Call(method, objects, pack(argument), who, obj, lease=lease))
-        if view.status is nfsstat3.NFS3ERR_ACCES:
-            with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-                return await self._send(Call(method, objects, pack(argument), view.owner, obj, lease=lease))
-        return view
+        return await self._send(Call(method, objects, pack(argument), who, obj, lease=lease))
 
     async def _send(self, call: Call) -> View:
-        return _view(split_report(await self._core.update(call))[0])
+        """In the owner's name if need be: a descriptor outlasts a chmod."""
+        view = _view(split_report(await self._core.update(call))[0])
+        if view.status is nfsstat3.NFS3ERR_ACCES:
+            uid, gid, _ = ACCESS.unpack(view.access)
+            with contextlib.suppress(OperationRefused):  # this client may not act for the owner
+                answer = await self._core.update(dataclasses.replace(call, credentials=Credentials(uid, gid)))
+                return _view(split_report(answer)[0])
+        return view
 
 
 class LastingClaims(Claims):
     """Of one file, which it follows into its annex.  Raises NoRoom while that is full.
 
-    The status is STALE only if the file may have been buried with a claim that is still relied on.
+    The status is STALE only if the file is buried, and its access is unknown or a claim may still be relied on.
+    ``last_access`` is the one that the file had when this front end removed it; empty if it has not.
     """
 
-    def __init__(self, core: QueryUpdate, client: int, bury_after_s: Callable[[], float]) -> None:
+    def __init__(
+        self, core: QueryUpdate, client: int, bury_after_s: Callable[[], float], last_access: Callable[[], bytes]
+    ) -> None:
         super().__init__(core, client)
-        self._bury_after_s = bury_after_s
+        self._bury_after_s, self._last_access = bury_after_s, last_access
+        self._access = b""
         self._is_listed = False
         """Whether the annex had the file at the last operation."""
 
     def _is_whole(self, last: View) -> bool:
-        """A buried file looks like one that had no claims."""
-        return bool(last.claims) or self._bury_after_s() >= BURY_AFTER_MIN_S
+        """A buried file shows no claims."""
+        return bool(last.access) or self._bury_after_s() >= BURY_AFTER_MIN_S
+
+    def _goes_on_in_annex(self, last: View) -> bool:
+        if last.status is nfsstat3.NFS3ERR_STALE:
+            self._access = last.access or self._access or self._last_access()
+        return bool(self._access)
 
     async def look(self, obj: int, who: Credentials) -> View:
         last = None if self._is_listed else await super().look(obj, who)
-        if last is not None and last.status is not nfsstat3.NFS3ERR_STALE:
+        if last is not None and not self._goes_on_in_annex(last):
             return last
-        call = Call(IN_ANNEX + LOOK, ((annex_of(obj), LEASE_TYPE),), pack((obj, b"", None)), who)
+        call = Call(IN_ANNEX + LOOK, ((annex_of(obj), LEASE_TYPE),), pack((obj, self._access, b"", None)), who)
         view = _view((await self._core.query(call))[0].value)
         self._is_listed = view.status is nfsstat3.NFS3_OK
         if self._is_listed or (last is not None and not self._is_whole(last)):
@@ -153,13 +169,14 @@ class LastingClaims(Claims):
         self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = (), lease: bytes = b""
     ) -> View:
         last = None if self._is_listed else await super()._update(method, obj, argument, who, beside, lease)
-        if last is not None and last.status is not nfsstat3.NFS3ERR_STALE:
+        if last is not None and not self._goes_on_in_annex(last):
             return last
         rows, annex, lease = b"", annex_of(obj), badge_of(self._client)
         if last is not None and self._is_whole(last):
             rows = pack([(*one[:4], _label(one.label), *one[5:]) for one in last.claims])
         objects = tuple((other, LEASE_TYPE) for other in (*beside, annex))
-        view = await self._send(Call(IN_ANNEX + method, objects, pack((obj, rows, argument)), who, annex, lease=lease))
+        whole = pack((obj, self._access, rows, argument))
+        view = await self._send(Call(IN_ANNEX + method, objects, whole, who, annex, lease=lease))
         if view.status is nfsstat3.NFS3ERR_DQUOT:
             raise NoRoom("too many files are locked that have been removed")
         self._is_listed = view.status is not nfsstat3.NFS3ERR_STALE
@@ -174,11 +191,11 @@ def _label(text: str) -> bytes:
 
 
 def _view(answer: bytes) -> View:
-    status, owner, rows = msgpack.unpackb(answer, use_list=False)
-    return View(nfsstat3(status), Credentials(*owner), tuple(_claim(name, row) for name, row in rows))
+    status, access, rows = msgpack.unpackb(answer, use_list=False)
+    return View(nfsstat3(status), access, tuple(_claim(name, row) for name, row in rows))
 
 
 def _claim(name: bytes, row: bytes) -> Claim:
-    asked, answered, is_exact, label, *lists = msgpack.unpackb(row, use_list=False)
+    asked, answered, is_exact, label, *lists, access = msgpack.unpackb(row, use_list=False)
     held, wanted, queued = (tuple(Span(*span) for span in spans) for spans in lists)
-    return Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued)
+    return Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued, access)

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from qunfs.locks.claims import BURY_AFTER_MIN_S, RENEW_S, Claim, View
+from qunfs.locks.claims import RENEW_S, Claim, View
 from qunfs.locks.errors import LockLost, NoLocks
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including
 from qunfs.locks.reliance import Reliance, Sight
@@ -37,7 +37,7 @@ _POLL_GROWTH: Final = 1.3
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
 _REFUSALS: Final = {
     nfsstat3.NFS3ERR_ACCES: "the user may no longer open the file",
-    nfsstat3.NFS3ERR_STALE: f"to lock a removed file, set bury_after to at least {BURY_AFTER_MIN_S / 60:g}m",
+    nfsstat3.NFS3ERR_STALE: "the file was removed more than bury_after ago",
 }
 
 
@@ -58,7 +58,8 @@ class Keeper:
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
         """The last user for whom the replicas have let this client act."""
-        self._claims, self._rivals = shared.claims.lasting(shared.bury_after_s), Rivals(self.table)
+        self._claims = shared.claims.lasting(shared.bury_after_s, lambda: shared.last_access(obj))
+        self._rivals = Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
         """Of the claim: spans that owners have had their turn with."""

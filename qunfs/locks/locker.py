@@ -39,6 +39,7 @@ class Locker:
         run: bytes,
         label: str,
         bury_after_s: Callable[[], float] = lambda: math.inf,
+        last_access: Callable[[int], bytes] = lambda _: b"",
     ) -> None:
         self.keepers: Final[dict[int, Keeper]] = {}
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
@@ -57,6 +58,7 @@ class Locker:
             lambda: len(self.keepers) <= KEPT_MAX,
             self._lost,
             bury_after_s,
+            last_access,
         )
         self._heir = Credentials(0, 0)
 
@@ -183,7 +185,7 @@ class Locker:
     def guard(self, uid: int) -> bytes:
         """Of the claims that bind a user, for an update that is to be sent later."""
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
-        return guard_of(self.bell.revoked, [claim.name for claim in claims if claim is not None])
+        return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
     def binds_anybody(self) -> bool:
         return any(keeper.table.held or keeper.unclosed for keeper in self.keepers.values())

@@ -24,6 +24,7 @@ class Shared:
     """For another claim that outlasts its locks."""
     on_loss: Callable[[list[Lock]], None]
     bury_after_s: Callable[[], float]
+    last_access: Callable[[int], bytes]
     is_closing: bool = False
     keeps_held: bool = False
     """Whether a locker that closes leaves what its owners hold to the next run."""

@@ -1,8 +1,9 @@
 """Claims on files, and the bells of their holders (docs/internals/locks.md).
 
 A *span* is (kinds, start, end, exclusive, pid, host).  A claim's row is (asked, answered, is exact, label, held,
-wanted, queued), the last three of spans.  Its name begins with the number of its client.  An answer is (status, the
-file's owner and group, [(name, row)]).  No two claims ever hold spans that exclude each other.
+wanted, queued, access): three lists of spans, and the file's owner, group and mode when the claim was made.  Its name
+begins with the number of its client.  An answer is (status, the file's access, [(name, row)]).  No two claims ever hold
+spans that exclude each other.
 """
 
 from collections.abc import Mapping
@@ -15,10 +16,17 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_valid
 from qunfs.objects.lock_names import CLIENT_BYTES, CLIENTS_END, NAME_BYTES, bell_of, client_of, ledger_of
-from qunfs.objects.permissions import READ, WRITE, allows, is_owner
-from qunfs.objects.registry import REGISTRY
-from qunfs.objects.revocations import note_revocation
-from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
+from qunfs.objects.registry import REGISTRY, register_variant
+from qunfs.objects.revocations import door_of, note_revocation
+from qunfs.objects.state import (
+    ACCESS,
+    AFTER_CLAIM_ROWS,
+    ATTRIBUTES_ROW,
+    BELL_ROW,
+    CLAIM_ROWS,
+    LAST_ACCESS_ROW,
+    unpack_attributes,
+)
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
@@ -52,7 +60,7 @@ RINGS_MAX: Final = 64
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
 _PUBLISHING: Final = fields(bytes, bool, bool, int, bool, bytes, tuple, tuple, tuple)
-_RESTORING: Final = fields(bytes, int, int, bool, bytes, tuple, tuple, tuple)
+_RESTORING: Final = fields(bytes, int, int, bool, bytes, tuple, tuple, tuple, bytes)
 _NAME: Final = one_of(bytes)
 _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
@@ -65,10 +73,10 @@ def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
 
 
 class _Claim:
-    __slots__ = ("answered", "asked", "held", "is_exact", "label", "queued", "wanted")
+    __slots__ = ("access", "answered", "asked", "held", "is_exact", "label", "queued", "wanted")
 
     def __init__(self, row: bytes | None) -> None:
-        values: Any = (0, 0, True, b"", (), (), ()) if row is None else msgpack.unpackb(row, use_list=False)
+        values: Any = (0, 0, True, b"", (), (), (), b"") if row is None else msgpack.unpackb(row, use_list=False)
         self.asked: int = values[0]
         self.answered: int = values[1]
         self.is_exact: bool = values[2]
@@ -76,9 +84,11 @@ class _Claim:
         self.held: list[Any] = list(values[4])
         self.wanted: list[Any] = list(values[5])
         self.queued: list[Any] = list(values[6])
+        self.access: bytes = values[7]
 
     def row(self) -> bytes:
-        return pack((self.asked, self.answered, self.is_exact, self.label, self.held, self.wanted, self.queued))
+        spans = (self.held, self.wanted, self.queued)
+        return pack((self.asked, self.answered, self.is_exact, self.label, *spans, self.access))
 
 
 class _File:
@@ -86,8 +96,10 @@ class _File:
 
     def __init__(self, obj: int, view: ObjectView) -> None:
         self._view = view
-        self._row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
-        self.is_there = self._row is not None
+        row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
+        self.is_there = row is not None
+        self.is_annexed = row is not None and view.get(LAST_ACCESS_ROW) is not None
+        self.access = (view.get(LAST_ACCESS_ROW) or b"") if row is None else unpack_attributes(row).access
         self.claims: dict[bytes, _Claim] = {}
         for name, row in self._rows():
             self.claims[name] = _Claim(row)
@@ -96,10 +108,7 @@ class _File:
         return [(key[len(CLAIM_ROWS) :], row) for key, row in self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS)]
 
     def may_open(self, context: Context) -> bool:
-        if self._row is None:
-            return False
-        attributes, who = unpack_attributes(self._row), context.credentials
-        return is_owner(who, attributes) or allows(attributes, who, READ) or allows(attributes, who, WRITE)
+        return self.is_there and bool(door_of(self.access, context.credentials))
 
     def has_room(self, name: bytes) -> bool:
         same = [other for other in self.claims if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
@@ -137,10 +146,7 @@ class _File:
         return self.answer(nfsstat3.NFS3_OK)
 
     def answer(self, status: nfsstat3) -> bytes:
-        if self._row is None:
-            return pack((int(nfsstat3.NFS3ERR_STALE), (0, 0), self._rows()))
-        attributes = unpack_attributes(self._row)
-        return pack((int(status), (attributes.uid, attributes.gid), self._rows()))
+        return pack((int(status if self.is_there else nfsstat3.NFS3ERR_STALE), self.access, self._rows()))
 
     def refusal(self, status: nfsstat3) -> MethodFailed:
         return MethodFailed(self.answer(status))
@@ -172,6 +178,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         if status is not nfsstat3.NFS3_OK:
             return file.refusal(status)
         file.claims[name] = _Claim(None)
+        file.claims[name].access = file.access
     claim = file.claims[name]
     before, claim.held = claim.held, _spans(held, HELD_MAX)
     claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
@@ -215,10 +222,13 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
+    access = file.claims[name].access
+    if file.is_annexed and not door_of(access, context.credentials):  # the caller may have made the claim up
+        return file.refusal(nfsstat3.NFS3ERR_ACCES)
     file.claims[name] = _Claim(None)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)
-    note_revocation(views[ledger_of(client_of(name))], name)
+    note_revocation(views[ledger_of(client_of(name))], name, access, context.credentials)
     return file.write()
 
 
@@ -238,12 +248,12 @@ def restore(view: ObjectView, claims: tuple[Any, ...]) -> None:
     for claim in claims:
         if shape_of(claim) not in _RESTORING:
             raise TypeError("not a claim")
-        name, asked, answered, is_exact, label, held, wanted, queued = claim
+        name, asked, answered, is_exact, label, held, wanted, queued, access = claim
         is_named = len(name) == NAME_BYTES and client_of(name) < CLIENTS_END and len(label) <= LABEL_BYTES_MAX
-        if not is_named or not 0 <= answered <= asked < END:
+        if not is_named or not 0 <= answered <= asked < END or len(access) != ACCESS.size:
             raise ValueError("a claim out of bounds")
         spans = (_spans(held, HELD_MAX), _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX))
-        view.put(CLAIM_ROWS + name, pack((asked, answered, is_exact, label, *spans)))
+        view.put(CLAIM_ROWS + name, pack((asked, answered, is_exact, label, *spans, access)))
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
@@ -289,13 +299,5 @@ def _under(body: MethodBody) -> MethodBody:
     return run
 
 
-def _register_fenced() -> None:
-    for name in FENCED:
-        method = REGISTRY.find(name, 1)
-        assert method is not None
-        REGISTRY.update(UNDER + name, grows=method.grows)(_under(method.body))
-        if name in REGISTRY.ages:  # which read an argument from its end
-            REGISTRY.ages[UNDER + name] = REGISTRY.ages[name]
-
-
-_register_fenced()
+for _name in FENCED:
+    register_variant(UNDER, _name, _under)

@@ -12,8 +12,9 @@
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
 NUL ``b``                 of a bell: the files about which its client was last asked
-NUL ``bf``                of an annex: the removed files whose claims it has, each under NUL ``c`` and its id
-NUL ``br``                of a ledger: the last claims of its client that were revoked
+NUL ``ba``                of a removed object: its last owner, group and mode
+NUL ``bf`` file           of an annex: a removed file whose claims it has, under NUL ``c`` and the same
+NUL ``br`` door           of a ledger: the last claims of its client that were revoked through a door; alone, a count
 NUL ``c`` name            a claim of a mount or an NFS server to locks
 NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
 NUL ``oq`` number         of a directory: time and key of a receipt
@@ -45,6 +46,7 @@ RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
 BELL_ROW: Final = b"\x00b"
+LAST_ACCESS_ROW: Final = b"\x00ba"
 ANNEX_ROW: Final = b"\x00bf"
 LEDGER_ROW: Final = b"\x00br"
 CLAIM_ROWS: Final = b"\x00c"
@@ -60,6 +62,8 @@ FIRST_COOKIE: Final = 3
 
 ATTRIBUTES: Final = struct.Struct(">BIiIIQIIqqQQ")
 """The attribute row up to the store: type, mode, links, user, group, size, device, three times, generation."""
+ACCESS: Final = struct.Struct(">III")
+"""A file's *access*: owner, group and mode."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
 _HEADER: Final = struct.Struct(">QQq")
 _HEADER_BYTES: Final = _HEADER.size
@@ -141,6 +145,11 @@ class Attributes:
             self.generation,
         )
         return numbers + self.store
+
+    @property
+    def access(self) -> bytes:
+        """What decides who may open the object."""
+        return ACCESS.pack(self.uid, self.gid, self.mode)
 
     @property
     def is_directory(self) -> bool:

@@ -272,6 +272,7 @@ class Files:
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
             file.local.loaded = file.removed = True
+            file.at_removal = None if attributes.nlink else attributes
         file.doubted = False
         self.detach(obj)
 

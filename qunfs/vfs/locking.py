@@ -17,6 +17,7 @@ from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
+from qunfs.objects.state import ACCESS
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
@@ -67,7 +68,7 @@ class FileLocks:
         bury_after_s: Callable[[], float],
     ) -> None:
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
-        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, bury_after_s)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, bury_after_s, self._access)
         self.service: Final = service.through(Fence(service.core, self.locker))
 
     def attach(
@@ -100,6 +101,11 @@ class FileLocks:
         return any(lock.owner == gap.owner and lock.exclusive for lock in self.locker.held(gap.obj))
 
     # --- for the locker -----------------------------------------------------------------------------------------------
+
+    def _access(self, obj: int) -> bytes:
+        file = self._files.find(obj)
+        last = None if file is None else file.at_removal
+        return b"" if last is None else ACCESS.pack(last.uid, last.gid, last.mode)
 
     async def refresh(self, obj: int) -> None:
         """A lock may guard other files too, so no names, attributes or outdated pages stay."""

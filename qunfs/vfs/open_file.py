@@ -105,6 +105,8 @@ class OpenFile:
     opener: Credentials = SUPERUSER
     """Who last opened it: the client may ask in that name."""
     removed: bool = False
+    at_removal: fattr3 | None = None
+    """As the replicas had them last, if it was removed here."""
     doubted: bool = False
     """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)

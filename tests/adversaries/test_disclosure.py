@@ -16,6 +16,7 @@ from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
 from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
+from qunfs.objects.state import ACCESS
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp
@@ -126,9 +127,10 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
-    guard = guard_of(0, [CLAIM])
+    access = ACCESS.pack(0, 0, 0o666)
+    guard, last = guard_of(0, [CLAIM + access]), (obj, access, pack(()))
     uses |= {UNLESS + name: ((*uses[name][0], ledger_of(SPY)), (guard, *uses[name][1])) for name in GUARDED}
-    uses |= {IN_ANNEX + name: ((*uses[name][0][1:], annex_of(obj)), (obj, pack(()), uses[name][1])) for name in ANNEXED}
+    uses |= {IN_ANNEX + name: ((*uses[name][0][1:], annex_of(obj)), (*last, uses[name][1])) for name in ANNEXED}
     return uses | {ONCE + name: (uses[name][0], (TAG, uses[name][1])) for name in METHODS}
 
 

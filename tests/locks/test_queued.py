@@ -2,23 +2,34 @@
 
 from dataclasses import replace
 
+import msgpack
 import pytest
 import trio
 
+from qunfs.delegation.copies import split_report
 from qunfs.delegation.holder import Mode
 from qunfs.locks.claims import Claim, Claims
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects import revocations
+from qunfs.objects import REGISTRY, revocations
+from qunfs.objects.annex import IN_ANNEX
+from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.ids import ROOT
-from qunfs.objects.revocations import guard_of
+from qunfs.objects.lock_names import annex_of, badge_of, bell_of, ledger_of
+from qunfs.objects.locks import REVOKE, UNDER
+from qunfs.objects.revocations import UNLESS, guard_of
+from qunfs.objects.state import ACCESS
+from qunfs.protocol.model.lease import LEASE_TYPE
+from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.packing import pack
 from tests.contents.conftest import ALICE, BOB
 from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
 from tests.delegation.stage import Stage
 from tests.locks.conftest import lock
 from tests.locks.test_rules import claims_on, revoke
 
-LOCKED = file(7)
+LOCKED, PUBLIC = file(7), file(9)
+STRANGER = Credentials(1500, 1500)
 
 
 class Blocking:
@@ -31,18 +42,17 @@ class Blocking:
         return self._actor.end(self._actor.begin(call)).result
 
 
-def claim_by(holder, number=0):
+def claim_by(holder, number=0, obj=LOCKED):
     claim = Claim((1).to_bytes(4, "big") + bytes([number]) * 20, held=(EVERYTHING,))
-    assert not trio.run(lambda: Claims(Blocking(holder), 1).publish(LOCKED, claim, USER, is_new=True)).status
-    return claim
+    return trio.run(lambda: Claims(Blocking(holder), 1).publish(obj, claim, USER, is_new=True)).named(claim.name)
 
 
-def take_away(stage, claim):
-    assert not trio.run(Claims(Blocking(stage.other), 2).revoke, LOCKED, claim, USER).status
+def take_away(stage, claim, obj=LOCKED, who=USER):
+    assert not trio.run(Claims(Blocking(stage.other), 2).revoke, obj, claim, who).status
 
 
 def under(claim, call, known=0):
-    return replace(call, guard=lambda: guard_of(known, [claim.name]))
+    return replace(call, guard=lambda: guard_of(known, [claim.name + claim.access]))
 
 
 @pytest.fixture
@@ -93,6 +103,45 @@ def test_no_revocation_crowds_out_another(stage, holder, monkeypatch, known, lan
     assert (stage.other.mode_of(FILE) == 0o600) == lands
 
 
+@pytest.mark.parametrize(("mode", "lands"), [(0o600, True), (0o660, True), (0o604, False)])
+def test_a_flood_refuses_nothing_under_a_file_that_its_author_may_not_open(stage, holder, monkeypatch, mode, lands):
+    monkeypatch.setattr(revocations, "REVOKED_MAX", 1)
+    assert stage.other.do(create(ROOT, b"public", PUBLIC)).ok
+    assert stage.other.do(chmod(PUBLIC, 0o666)).ok
+    assert stage.other.do(chmod(LOCKED, mode)).ok
+    for number in (1, 2):
+        take_away(stage, claim_by(holder, number, PUBLIC), PUBLIC, STRANGER)
+    assert holder.knows(under(claim_by(holder), chmod(FILE, 0o600)))
+    holder.flush()
+    assert (stage.other.mode_of(FILE) == 0o600) == lands
+
+
+@pytest.mark.parametrize("stated_mode", [0o600, 0o666])
+def test_a_revocation_that_is_made_up_in_an_annex_refuses_nothing(stage, holder, stated_mode):
+    assert stage.other.do(chmod(LOCKED, 0o600)).ok
+    claim = claim_by(holder)
+    row = (claim.name, 0, 0, True, b"", claim.held, (), (), ACCESS.pack(USER.uid, USER.gid, stated_mode))
+    argument = pack((LOCKED, ACCESS.pack(*STRANGER[:2], 0o600), pack([row]), (claim.name, 0)))
+    objects = tuple((obj, LEASE_TYPE) for obj in (bell_of(1), ledger_of(1), annex_of(LOCKED)))
+    forgery = Call(IN_ANNEX + REVOKE, objects, argument, STRANGER, annex_of(LOCKED), lease=badge_of(2))
+    status = msgpack.unpackb(split_report(trio.run(Blocking(stage.other).update, forgery))[0])[0]
+    assert status == (nfsstat3.NFS3ERR_ACCES if stated_mode == 0o600 else nfsstat3.NFS3_OK)
+    assert holder.knows(under(claim, chmod(FILE, 0o600)))
+    holder.flush()
+    assert stage.other.mode_of(FILE) == 0o600
+
+
+@pytest.mark.parametrize(("at_first", "then"), [(0o600, 0o666), (0o604, 0o604), (0o640, 0o640)])
+def test_a_revocation_by_anybody_who_may_open_the_file_counts(stage, holder, at_first, then):
+    assert stage.other.do(chmod(LOCKED, at_first)).ok
+    claim = claim_by(holder)
+    assert holder.knows(under(claim, chmod(FILE, 0o600)))
+    assert stage.other.do(chmod(LOCKED, then)).ok
+    take_away(stage, claim, who=STRANGER if then & 0o6 else Credentials(STRANGER.uid, USER.gid))
+    holder.flush()
+    assert stage.other.mode_of(FILE) != 0o600
+
+
 @pytest.mark.parametrize("is_first_guarded", [False, True])
 def test_folding_loses_no_guard(stage, holder, is_first_guarded):
     claim, mode = claim_by(holder), stage.other.mode_of(FILE)
@@ -122,4 +171,12 @@ async def test_the_guard_has_the_claims_under_which_the_user_holds_locks(site, c
     a.link.update = lambda call: (guards.append(call.guard()), update(call))[1]
     for who in (ALICE, BOB):
         assert (await a.service.setattr(who, idle, sattr3())).status is nfsstat3.NFS3_OK
-    assert guards == [guard_of(1, [claim.name for claim in await claims_on(a, held)]), b""]
+    assert guards == [guard_of(1, [claim.name + claim.access for claim in await claims_on(a, held)]), b""]
+
+
+def test_no_variant_of_a_method_hides_the_age_of_its_blocks():
+    variants = {
+        prefix + name for prefix in (UNDER, UNLESS) for name in (COMMIT, PUSH) if REGISTRY.find(prefix + name, 1)
+    }
+    assert variants
+    assert variants <= REGISTRY.ages.keys()

@@ -9,11 +9,13 @@ from qunfs.locks.claims import RENEW_S, Claim, Claims
 from qunfs.locks.keeper import IDLE_S
 from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
 from qunfs.locks.ranges import EVERYTHING
+from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import annex
 from qunfs.objects.ids import ROOT
-from qunfs.objects.state import CLAIM_ROWS
+from qunfs.objects.state import ACCESS, CLAIM_ROWS, LAST_ACCESS_ROW
+from qunfs.protocol.model.errors import OperationRefused
 from qunfs.vfs.locking import TrioRuntime
-from tests.contents.conftest import ALICE, SUPERUSER
+from tests.contents.conftest import ALICE, BOB, SUPERUSER
 from tests.locks.conftest import fails, lock
 
 
@@ -21,12 +23,30 @@ async def remove(site, name=b"f"):
     assert not (await site.service.remove(SUPERUSER, ROOT, name)).status
 
 
+async def remove_while_open(site, obj):
+    await site.open(obj)
+    last = (await site.service.getattr(SUPERUSER, obj)).obj_attributes
+    await remove(site)
+    site.files.removed(obj, last._replace(nlink=0))
+
+
+def only_as(site, who):
+    update = site.link.update
+
+    async def checked(call):
+        if call.credentials != who:
+            raise OperationRefused
+        return await update(call)
+
+    site.link.update = checked
+
+
 def claims_in(site, obj):
     return [key[1:] for key, _ in site.core.state.rows_of(obj).scan(b"") if key[1:].startswith(CLAIM_ROWS)]
 
 
 def bury(site, obj):
-    for key in claims_in(site, obj):
+    for key in (*claims_in(site, obj), LAST_ACCESS_ROW):
         site.core.state.put(obj, key, None)
 
 
@@ -86,7 +106,7 @@ async def test_a_lock_outlasts_the_burial_of_its_file(site, clock):
     a, b = site(), site()
     obj = await a.create()
     assert await a.take(lock(obj))
-    await remove(b)
+    await remove_while_open(b, obj)
     await trio.sleep(RENEW_S + IDLE_S)
     bury(b, obj)
     assert not await b.take(lock(obj))
@@ -98,7 +118,7 @@ async def test_a_holder_that_is_away_until_the_burial_has_lost(site, clock):
     obj = await a.create()
     assert await a.take(lock(obj))
     a.link.is_up = False
-    await remove(b)
+    await remove_while_open(b, obj)
     await trio.sleep(RENEW_S + IDLE_S)
     bury(b, obj)
     assert await b.take(lock(obj))
@@ -111,7 +131,7 @@ async def test_a_holder_that_sleeps_until_the_burial_has_lost(site, clock, monke
     obj, now = await a.create(), TrioRuntime.now
     assert await a.take(lock(obj))
     await trio.sleep(1)
-    await remove(b)
+    await remove_while_open(b, obj)
     bury(b, obj)
     monkeypatch.setattr(TrioRuntime, "now", lambda self: now(self)._replace(wall_ns=now(self).wall_ns + 3600 * 10**9))
     assert await b.take(lock(obj))
@@ -122,7 +142,7 @@ async def test_a_file_that_may_be_buried_with_its_claims_gets_no_new_lock(site, 
     a, b = site(bury_after_s=5), site(bury_after_s=5)
     obj = await a.create()
     assert await a.take(lock(obj))
-    await remove(b)
+    await remove_while_open(b, obj)
     await trio.sleep(5)
     bury(b, obj)
     await fails(b.take(lock(obj), wait=True), errno.ENOLCK)
@@ -139,9 +159,49 @@ async def test_an_early_burial_does_not_end_the_turns_of_waiters(site, clock):
     waiter = b.locker.request(lock(obj), ALICE, wait=True)
     assert not await waiter.wait(5)
     bury(b, obj)
-    assert not await site(bury_after_s=5).take(lock(obj))
+    await fails(site(bury_after_s=5).take(lock(obj)), errno.ENOLCK)
     await a.locks.unlock(lock(obj))
     assert await waiter.outcome() is None
+
+
+async def test_a_buried_file_gets_no_lock_by_a_mode_that_may_not_be_its_last(site, clock):
+    a, b = site(), site()
+    obj = await a.create()
+    file = (await b.open(obj)).file
+    await a.service.setattr(ALICE, obj, sattr3(mode=0o600))
+    await remove_while_open(a, obj)
+    assert await a.take(lock(obj))
+    b.files.removed_elsewhere(file)
+    bury(a, obj)
+    await fails(b.take(lock(obj)), errno.ENOLCK)
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+@pytest.mark.parametrize("lies", [False, True])
+async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock, monkeypatch, is_listed, lies):
+    a, b = site(), site()
+    obj = await a.create(mode=0o600)
+    await remove(a)
+    if is_listed:
+        assert await a.take(lock(obj))
+    only_as(b, BOB)
+    claims, real = Claims(b.link, b.core.client).lasting(lambda: 3600, bytes), Claims._update
+    last = await claims.look(obj, BOB)
+    access = ACCESS.pack(ALICE.uid, ALICE.gid, 0o666 if lies else 0o600)
+    own = Claim(b.core.client.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,), access=access)
+
+    async def forging(*arguments):
+        return (await real(*arguments))._replace(access=access, claims=(own,))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Claims, "_update", forging)
+        views = [await claims.revoke(obj, claim, BOB) for claim in last.claims]
+        views.append(await claims.publish(obj, own, BOB, is_new=True))
+    assert lies or {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
+    with trio.fail_after(1):
+        assert await a.take(lock(obj))
+        await trio.sleep(0.5)
+        await a.locks.unlock(lock(obj))
 
 
 async def test_a_lock_outlasts_a_rename_over_its_file(site, clock):
@@ -198,10 +258,13 @@ async def test_a_client_cannot_fill_an_annex_for_others(site, clock):
     assert not await greedy.take(lock(files[1]))
 
 
-@pytest.mark.parametrize("odd", [{"name": b"\xff" * 24}, {"name": b"short"}, {"asked": 1 << 63}, {"held": ((9,),)}])
+@pytest.mark.parametrize(
+    "odd", [{"name": b"\xff" * 24}, {"name": b"short"}, {"asked": 1 << 63}, {"held": ((9,),)}, {"access": b""}]
+)
 async def test_an_annex_takes_only_claims_that_others_can_read_and_ask(site, clock, monkeypatch, odd):
     a = site()
     obj, claim = await a.create(), Claim(a.core.client.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,))
+    claim = claim._replace(access=ACCESS.pack(0, 0, 0o666))
     await remove(a)
     real = Claims._update
 
@@ -210,4 +273,4 @@ async def test_an_annex_takes_only_claims_that_others_can_read_and_ask(site, clo
 
     monkeypatch.setattr(Claims, "_update", forging)
     with pytest.raises((ValueError, TypeError), match=r"out of bounds|not a span"):
-        await Claims(a.core, a.core.client).lasting(lambda: 3600).publish(obj, claim, ALICE, is_new=True)
+        await Claims(a.core, a.core.client).lasting(lambda: 3600, bytes).publish(obj, claim, ALICE, is_new=True)

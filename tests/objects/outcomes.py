@@ -20,7 +20,7 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
-from qunfs.objects.state import unpack_attributes, unpack_header
+from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_bell, new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
@@ -320,13 +320,17 @@ def _fenced(method: str, tree: Tree) -> tuple[Any, ...]:
     return rng.choice(CLAIMS), *ARGUMENTS[method](tree)
 
 
+def _access() -> bytes:
+    return _mostly([ACCESS.pack(1000, 1000, 0o644)], [ACCESS.pack(1000, 1000, 0o600), b""])
+
+
 def _guarded(method: str, tree: Tree) -> tuple[Any, ...]:
-    return guard_of(0, [_mostly([CLAIMS[0][:-1] + b"x"], CLAIMS)]), *ARGUMENTS[method](tree)
+    return guard_of(0, [_mostly([CLAIMS[0][:-1] + b"x"], CLAIMS) + _access()]), *ARGUMENTS[method](tree)
 
 
 def _annexed(method: str, tree: Tree) -> tuple[Any, ...]:
-    last = ((CLAIMS[0], 1, 0, True, b"label", _spans(), _spans(), _spans()),)
-    return tree.locked, _mostly([msgpack.packb(last)], [b""]), ARGUMENTS[method](tree)
+    last = ((CLAIMS[0], 1, 0, True, b"label", _spans(), _spans(), _spans(), _access()),)
+    return tree.locked, _access(), _mostly([msgpack.packb(last)], [b""]), ARGUMENTS[method](tree)
 
 
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
@@ -406,7 +410,7 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
     if method.startswith(UNLESS):
         return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {ledger_of(9)}
     if method.startswith(IN_ANNEX):
-        return _named(tree, method.removeprefix(IN_ANNEX), argument[2]) - {tree.locked} | {annex_of(tree.locked)}
+        return _named(tree, method.removeprefix(IN_ANNEX), argument[3]) - {tree.locked} | {annex_of(tree.locked)}
     if kind == "lock":
         file, bell = tree.locked, bell_of(9)
         return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, ledger_of(9)}}.get(name, {file})

@@ -137,3 +137,23 @@ def claims_are_never_renewed() -> None:
 def annexes_forget_revocations() -> None:
     """A holder goes on whose lock another has had."""
     annex.KEPT_NS = 0
+
+
+STRANGER = f"{REMOVED}::test_who_may_not_open_a_removed_file_cannot_hold_it_up"
+
+
+@mutant("6: only who may open a file lists it", WHERE, STRANGER)
+def anybody_lists_a_removed_file() -> None:
+    """With a claim of his own among its last ones."""
+    annex.door_of = lambda *_: b"o"
+
+
+@mutant("6: the access is part of the key", WHERE, STRANGER)
+def annexes_believe_the_access() -> None:
+    """Whoever says that he may open a removed file can lock it."""
+
+    def without_access(real, part, view, file, is_listed) -> None:
+        real(part, view, file, is_listed)
+        part._prefix = part._prefix.removesuffix(part._access)
+
+    wrap(annex._Part.__init__, without_access)

@@ -165,6 +165,20 @@ def ledgers_forget_in_silence() -> None:
     wrap(revocations._holds, lambda real, guard, ledger: real(b"\x7f" + guard[1:], ledger))
 
 
+@mutant(
+    "5: each door apart", WHERE, f"{QUEUED}::test_a_flood_refuses_nothing_under_a_file_that_its_author_may_not_open"
+)
+def ledgers_have_one_door() -> None:
+    """Whoever may open one file has updates refused that were queued under any."""
+    returns(revocations._doors, [b"o"])
+
+
+@mutant("5: nor made up", WHERE, f"{QUEUED}::test_a_revocation_that_is_made_up_in_an_annex_refuses_nothing")
+def annexes_revoke_for_the_owner() -> None:
+    """The same, without opening any."""
+    returns(revocations.door_of, b"o", inside=locks.revoke)
+
+
 @mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
 def restarts_wait_for_themselves() -> None:
     """A mount that starts again waits 20 s for each of its old locks."""
