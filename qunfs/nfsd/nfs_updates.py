@@ -18,13 +18,12 @@ from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_handle, read_place, read_sattr, read_time
 from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
+from qunfs.objects.rename import HIDDEN
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.moving import outlast_belief
 
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
-_REMOVED: Final = b".nfs"
-"""How the names begin that clients give to open files in place of removing them."""
 
 
 class stable_how(IntEnum):
@@ -169,7 +168,7 @@ class Updates:
         to_dir = self._access.beside(grant, to_handle)
 
         async def before_naming(obj: int, replaces: bool) -> None:
-            if to_name.startswith(_REMOVED) and not replaces:
+            if to_name.startswith(HIDDEN) and not replaces:
                 await self._data.settle(obj)
             else:
                 await self._data.before_naming(grant.credentials, obj, replaces)

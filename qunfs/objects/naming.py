@@ -10,6 +10,7 @@ from qunfs.objects.attributes import new_attributes, parse_changes, parse_verifi
 from qunfs.objects.codes import LINK_MAX, PATH_MAX, ftype3, nfsstat3
 from qunfs.objects.directory import Directory, is_dot, open_directory, parse_name, start_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
+from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
 from qunfs.objects.state import TARGET_ROW, VERIFIER_ROW, Entry
 
@@ -87,6 +88,7 @@ def link(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
     if node.attributes.nlink >= LINK_MAX:
         raise Refusal(nfsstat3.NFS3ERR_MLINK)
+    require_whole(node)
     node.attributes.nlink += 1
     node.touch(call.now)
     directory.enter(name, file, node.attributes.type)

@@ -8,7 +8,7 @@ from typing import Final
 
 from qunfs.objects.argument_types import Nothing, fields
 from qunfs.objects.codes import ftype3, nfsstat3
-from qunfs.objects.invocation import Invocation, Refusal, update
+from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.permissions import require_write
 
 NOTE: Final = "attr.note"
@@ -41,3 +41,10 @@ def note(call: Invocation) -> None:
     elif loss == 0 and (is_alone or author == 0):
         word = 0
     attributes.rdev = (word, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
+
+
+def require_whole(node: Node) -> None:
+    """Refuse with the reason of a file's loss: it gets no new name."""
+    loss = node.attributes.rdev[0] & 0xFF
+    if loss and node.attributes.type == _REGULAR:
+        raise Refusal(nfsstat3(loss))

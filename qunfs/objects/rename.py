@@ -8,12 +8,15 @@ from qunfs.objects.directory import Directory, is_dot, open_directory, parse_nam
 from qunfs.objects.ids import TOPOLOGY, is_directory
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.naming import require_new
+from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import WRITE, require, require_unlink
 from qunfs.objects.state import Entry
 from qunfs.objects.topology import bump
 
 NOREPLACE: Final = 1
 EXCHANGE: Final = 2
+HIDDEN: Final = b".nfs"
+"""Begins the name that an NFS client gives to an open file instead of removing it."""
 
 
 class _Rename(NamedTuple):
@@ -46,6 +49,10 @@ def rename(call: Invocation) -> tuple[int, int]:
     moved = call.node(entry.obj)
     replaced = None if other is None else call.node(other.obj)
     _check(call, want, source, target, moved, replaced)
+    if replaced is not None or not want.to_name.startswith(HIDDEN):
+        require_whole(moved)
+    if replaced is not None and want.flags == EXCHANGE:
+        require_whole(replaced)
     if (other is None or replaced is None) and target is source:
         source.rename(want.from_name, entry, want.to_name)
     elif other is None or replaced is None:

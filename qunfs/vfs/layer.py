@@ -72,7 +72,7 @@ class FileLayer:
             store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._take_over_if_empty = TakingOver(store, files, self._contents, self._truncate).if_empty
-        self._notes = LossNotes(service, files, None if replication is None else replication.nursery, revalidate)
+        self._notes = LossNotes(service, files, None if replication is None else replication.nursery)
         self._announcing = announcing = Announcing(store, files, self, self._notes)
         self.sync_all, self.watch_pages, self.note_loss = announcing.sync_all, announcing.watch_pages, self._notes.leave
         self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped

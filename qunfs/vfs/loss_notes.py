@@ -1,11 +1,7 @@
-"""A loss (losses.py) is noted in the file's attributes, so that no mount gives the file a new name, now or later.
-
-Whoever renames believes attributes for BELIEF_S, and whoever leaves a note waits that out.
-"""
+"""A loss (losses.py) is noted in the file's attributes, so that replicas give the file no new name, now or later."""
 
 import errno
 import logging
-import os
 import secrets
 from collections import OrderedDict
 from typing import Final
@@ -15,16 +11,14 @@ import trio
 from qunfs.base.recent import remember
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3, nfsstat3
-from qunfs.objects.ids import is_file
+from qunfs.nfs.types import nfsstat3
 from qunfs.objects.notes import AUTHOR_BITS
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
-from qunfs.vfs.losses import FILES_MAX, errno_for, refusal
-from qunfs.vfs.moving import BELIEF_S, wait_out_belief
+from qunfs.vfs.losses import FILES_MAX, errno_for, tell_refusal
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +28,6 @@ _STATUS_OF: Final = {
     errno.EDQUOT: nfsstat3.NFS3ERR_DQUOT.value,
     errno.EIO: nfsstat3.NFS3ERR_IO.value,
 }
-_ERRNO_OF: Final = {status: number for number, status in _STATUS_OF.items()}
 _OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
 """The file has another writer's bytes then, and those are whole."""
 
@@ -42,9 +35,9 @@ _OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
 class LossNotes:
     """Of one file layer."""
 
-    def __init__(self, service: MetadataService, files: Files, nursery: trio.Nursery | None, revalidate: bool) -> None:
+    def __init__(self, service: MetadataService, files: Files, nursery: trio.Nursery | None) -> None:
         """In the ``nursery`` it waits for replicas that are away."""
-        self._service, self._files, self._nursery, self._revalidate = service, files, nursery, revalidate
+        self._service, self._files, self._nursery = service, files, nursery
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
         """Files that were given a note here, and in whose name."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
@@ -96,23 +89,15 @@ class LossNotes:
         elif status is nfsstat3.NFS3_OK:
             self._files.losses.noted(obj)
             remember(self.own, obj, who, FILES_MAX)
-            await wait_out_belief()
         return status is not nfsstat3.NFS3ERR_NOSPC
 
     async def require_whole(self, obj: int, who: Credentials) -> None:
-        """Raise the reason of a file's loss, wherever that was."""
-        files = self._files
-        if not files.losses.is_noted(obj):
-            files.losses.require_whole(obj)
-        if not is_file(obj):
-            return
-        asked, cached = files.cache.now(), files.cached(obj)
-        if cached is not None and not cached[0].loss and (not self._revalidate or cached[1] > asked - BELIEF_S):
-            attributes: fattr3 | None = cached[0]
-        else:
+        """Raise the reason of a loss here, of which the replicas may not know.  Others are for them to refuse."""
+        losses = self._files.losses
+        if losses.is_noted(obj):
             attributes = (await self._service.getattr(who, obj)).obj_attributes
-        if attributes is not None and attributes.loss:
-            number = _ERRNO_OF[attributes.loss]
-            raise refusal(obj, OSError(number, os.strerror(number)))
-        if files.losses.is_noted(obj):  # another mount has emptied it
-            files.losses.forget(obj)
+            if attributes is not None and not attributes.loss and losses.is_noted(obj):  # another mount has emptied it
+                losses.forget(obj)
+        losses.require_whole(obj)
+        if (cached := self._files.cached(obj)) is not None and cached[0].loss:
+            tell_refusal(obj, nfsstat3(cached[0].loss).name)

@@ -86,13 +86,13 @@ class Losses:
     def require_whole(self, obj: int) -> None:
         """Raise the reason of a file's loss, if it has had one."""
         if loss := self._lost.get(obj):
-            raise refusal(obj, loss.error)
+            tell_refusal(obj, loss.error)
+            raise _bare(loss.error)
 
 
-def refusal(obj: int, error: OSError) -> OSError:
-    """What a rename or link of such a file fails with."""
-    log.warning("object %x has lost bytes (%s) and gets no new name: write it anew, or copy it", obj, error)
-    return _bare(error)
+def tell_refusal(obj: int, reason: object) -> None:
+    """Log why a rename or link of such a file fails."""
+    log.warning("object %x has lost bytes (%s) and gets no new name: write it anew, or copy it", obj, reason)
 
 
 def joined(ranges: Iterable[Range]) -> list[Range]:

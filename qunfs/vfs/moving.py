@@ -20,9 +20,4 @@ _CLOCK_RATES: Final = 1.1
 async def outlast_belief(result: RENAME3res) -> None:
     """Return when no mount goes by the names that directories had before a RENAME."""
     if is_directory(result.moved) or is_directory(result.replaced):
-        await wait_out_belief()
-
-
-async def wait_out_belief() -> None:
-    """Return when no mount believes an answer from before now."""
-    await trio.sleep(BELIEF_S * _CLOCK_RATES)
+        await trio.sleep(BELIEF_S * _CLOCK_RATES)

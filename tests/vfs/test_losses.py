@@ -8,16 +8,27 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from qunfs.nfs.types import sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.vfs.errors import StatusError
-from tests.contents.conftest import ALICE, BOB
+from tests.contents.conftest import ALICE, BOB, SUPERUSER
 from tests.fuse.conftest import refused
 from tests.vfs.test_both_kinds import at_replicas, written
 
 
 async def give_up():
     raise OperationGivenUp
+
+
+async def name_anew(one, obj, who=ALICE):
+    await one.io.before_naming(who, obj)
+    check((await one.service.link(SUPERUSER, obj, ROOT, os.urandom(8).hex().encode())).status)
+
+
+def check(status):
+    if status:
+        raise OSError(getattr(errno, status.name.replace("NFS3ERR_", "E")), status.name)
 
 
 async def test_an_open_file_is_committed_first(start):
@@ -125,17 +136,17 @@ async def test_every_mount_knows_of_a_loss_from_the_close_until_any_has_emptied_
     await two.get(obj := await one.create())  # so it has attributes from before
     handle = await lose(one, blocks, obj)
     with refused(errno.ENOSPC):
-        await two.io.before_naming(BOB, obj)
+        await name_anew(two, obj, BOB)
     with refused(errno.ENOSPC):
         await one.io.release(handle)
     blocks.is_full = False
     await one.service.setattr(ALICE, obj, sattr3(mode=0o644, mtime=1))
     await two.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
     with refused(errno.ENOSPC):
-        await mount(store=one.store).io.before_naming(ALICE, obj)
+        await name_anew(mount(store=one.store), obj)
     await two.put(obj, b"anew", flags=os.O_WRONLY | os.O_TRUNC)
     for each in (one, two):
-        await each.io.before_naming(ALICE, obj)
+        await name_anew(each, obj)
 
 
 async def test_an_append_that_takes_the_empty_file_over_does_not_make_up_for_it(mount, blocks):
@@ -144,7 +155,7 @@ async def test_an_append_that_takes_the_empty_file_over_does_not_make_up_for_it(
     await lose(one, blocks, obj)
     await two.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
     with refused(errno.ENOSPC):
-        await two.io.before_naming(ALICE, obj)
+        await name_anew(two, obj)
 
 
 @pytest.mark.parametrize("other_loss", [None, "before", "after"])
@@ -180,12 +191,12 @@ async def test_a_note_waits_for_replicas_that_are_away(autojump_clock, mount):
         await one.io.release(handle)
     await trio.sleep(5)
     with refused(errno.EIO):
-        await mount().io.before_naming(ALICE, obj)
+        await name_anew(mount(), obj)
 
 
-async def test_with_replicas_that_keep_no_notes_the_mount_itself_knows(mount, blocks):
+async def test_if_the_note_is_refused_the_mount_itself_knows(mount, blocks):
     one = mount()
-    one.service.note = AsyncMock(side_effect=OperationRefused("unknown update method"))
+    one.service.note = AsyncMock(side_effect=OperationRefused("this client may not act for the user"))
     handle = await lose(one, blocks, obj := await one.create())
     for call in (one.io.release(handle), one.io.before_naming(ALICE, obj)):
         with refused(errno.ENOSPC):
@@ -198,12 +209,30 @@ async def test_what_a_local_disk_has_lost_is_noted_with_the_next_round_of_syncs(
     one.store.syncing.failed.add(obj)
     await one.store.syncing.report()
     with refused(errno.EIO):
-        await mount().io.before_naming(ALICE, obj)
+        await name_anew(mount(), obj)
 
 
-async def test_a_file_that_was_written_just_now_is_not_asked_for(mount):
-    one = mount()
-    one.files.cache.now, one.service.getattr = lambda: 1.0, AsyncMock()
-    await one.put(obj := await one.create(), b"new")
+async def test_a_file_is_not_asked_for_before_it_gets_a_name(mount):
+    one, obj = mount(), await mount().create()
+    one.service.getattr = AsyncMock()
     await one.io.before_naming(ALICE, obj, True)
     one.service.getattr.assert_not_called()
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "flags", "is_refused"),
+    [
+        (b"lost", b"new", 0, True),
+        (b"lost", b".nfs1", 0, True),
+        (b".nfs1", b"lost", RENAME_EXCHANGE, True),
+        (b".nfs1", b"lost", 0, False),
+        (b"lost", b".nfs2", 0, False),
+    ],
+)
+async def test_replicas_refuse_the_rename(mount, old, new, flags, is_refused):
+    service = mount().service
+    for name in (b".nfs1", b"lost"):
+        obj = (await service.create(SUPERUSER, ROOT, name, createmode3.GUARDED, sattr3())).obj
+    await service.note(SUPERUSER, obj, loss=nfsstat3.NFS3ERR_DQUOT.value)
+    status = (await service.rename(SUPERUSER, ROOT, old, ROOT, new, flags)).status
+    assert status is (nfsstat3.NFS3ERR_DQUOT if is_refused else nfsstat3.NFS3_OK)

@@ -3,7 +3,7 @@
 from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
 from qunfs.delegation import holder
-from qunfs.objects import contents
+from qunfs.objects import contents, naming, notes, rename
 from qunfs.vfs import pauses
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -93,3 +93,18 @@ def stacks_grow_for_ever() -> None:
             real(stack, patches, size) or pieces.Piece(stack.below, stack.names, runs_of(patches)).encode()
         ),
     )
+
+
+LOSSES = "tests/vfs/test_losses.py"
+
+
+@mutant("a file that has lost bytes is not renamed", WHERE, f"{LOSSES}::test_replicas_refuse_the_rename")
+def lost_files_are_renamed() -> None:
+    """Another mount puts it in the place of a good one."""
+    returns(notes.require_whole, None, inside=rename.rename)
+
+
+@mutant("nor linked", WHERE, f"{LOSSES}::test_a_note_waits_for_replicas_that_are_away")
+def lost_files_are_linked() -> None:
+    """Another mount announces it under a new name."""
+    returns(notes.require_whole, None, inside=naming.link)
