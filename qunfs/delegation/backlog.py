@@ -65,7 +65,7 @@ class Entry:
         self.load = load
         """1 if it is likely to begin a chain."""
         self.before: bytes | None = None
-        """Of a SETATTR that this mount has gathered: the attributes that it found."""
+        """Of a SETATTR or CREATE that this mount has gathered: the attributes that it found at its home."""
         self.guard = b""
         """Of the claims under which it was made."""
         self.is_barred = False

@@ -1,8 +1,7 @@
-"""Two gathered SETATTRs of one object that follow each other leave as one (file-layer.md, "Write-back").
+"""A gathered SETATTR leaves as one with the CREATE or SETATTR of its file just before it (file-layer.md, "Write-back").
 
 Only neighbours are folded, so the replicas go through no state that the holder has not been in.  The one update counts
 only if the replicas' own method ends with the same attributes, ctime included: none of its rules is repeated here.
-A CREATE takes nothing in, because its time is also that of the directory.
 """
 
 from typing import Final
@@ -10,56 +9,80 @@ from typing import Final
 import msgpack
 
 from qunfs.delegation.backlog import Entry
+from qunfs.delegation.conflicts import with_packed_argument
+from qunfs.delegation.copies import Copies
 from qunfs.objects.attributes import Changes, parse_changes
-from qunfs.objects.state import ATTRIBUTES_ROW, Attributes, unpack_attributes
+from qunfs.objects.naming import CREATE
+from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, Attributes, unpack_attributes
 from qunfs.protocol.client.update import AHEAD_MAX_NS
-from qunfs.protocol.model.operation import Method, Operation
+from qunfs.protocol.model.operation import Operation, Registry
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica.execution import run_method
-from qunfs.protocol.store.interface import Overlay
+from qunfs.protocol.store.interface import NO_ROWS, Overlay
 
 _unpack: Final = msgpack.unpackb
 
 
-def folded(first: Entry, second: Entry, method: Method, view: Overlay, wall_ns: int) -> Entry | None:
-    """One entry for both, if there is one.  ``view``: the object as the second has left it."""
-    before, after, one, other = first.before, view.get(ATTRIBUTES_ROW), first.member, second.member
-    if before is None or after is None or second.before is None or not _are_alike(one, other):
+def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, after: bytes, wall_ns: int) -> Entry | None:
+    """One entry for both, if there is one.  The second is a SETATTR, which has left the attributes ``after``."""
+    one, other, end = first.member, second.member, unpack_attributes(after)
+    if first.before is None or not _are_alike(first, second) or _is_in_future(end.ctime, wall_ns):
         return None
-    if first.guard != second.guard:
+    rows: dict[bytes, bytes | None] = {ATTRIBUTES_ROW: first.before}
+    views = {other.home: Overlay(NO_ROWS, b"", {}), one.home: Overlay(NO_ROWS, b"", rows)}
+    if one.method == CREATE:
+        if other.home not in first.fresh or not copies.has(one.home):
+            return None
+        rows[DIRECTORY_ROW] = copies.row(one.home, DIRECTORY_ROW)
+        entry: Entry | None = _as_create(first, other, end)
+    else:
+        entry = _as_setattr(first, other, unpack_attributes(first.before), end)
+    method = registry.find(one.method, one.version)
+    if entry is None or method is None:
         return None
-    early, late = _changes_of(one), _changes_of(other)
+    run = run_method(method, entry.member, views)
+    if not run.effective or views[other.home].get(ATTRIBUTES_ROW) != after:
+        return None
+    entry.answer, entry.before, entry.guard = run.answer, first.before, first.guard
+    return entry
+
+
+def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
+    """It keeps its time, which is also that of the directory."""
+    where, name, obj, changes, _ = _unpack(first.member.argument, use_list=False)
+    early, late = parse_changes(changes), _changes_of(other)
+    uid = None if early.uid is None and late.uid is None else end.uid
+    gid = None if early.gid is None and late.gid is None else end.gid
+    changes = (end.mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
+    member = with_packed_argument(first.member, pack((where, name, obj, changes, end.ctime - first.member.client_time)))
+    return Entry(member, first.fresh, b"", first.since, first.load)
+
+
+def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attributes) -> Entry | None:
+    if first.member.home != other.home:
+        return None
+    early, late = _changes_of(first.member), _changes_of(other)
     if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
         return None
-    seen, end = unpack_attributes(before), unpack_attributes(after)
-    if _is_in_future(end.ctime, wall_ns):
-        return None
-    argument = pack((_joined(early, late, end), seen.ctime))
     member = Operation(
         other.objects,
         other.types,
         other.method,
         other.version,
-        argument,
+        pack((_joined(early, late, end), seen.ctime)),
         other.credentials,
         end.ctime,
         other.home,
         lease=other.lease,
     )
-    view.writes[ATTRIBUTES_ROW] = before
-    run = run_method(method, member, {member.home: view})
-    has_same_end = run.effective and view.writes[ATTRIBUTES_ROW] == after
-    view.writes[ATTRIBUTES_ROW] = after
-    if not has_same_end:
-        return None
-    entry = Entry(member, first.fresh, run.answer, first.since, first.load)
-    entry.before, entry.mtime = before, seen.mtime if early.wrote or late.wrote else None
-    entry.guard = first.guard
+    entry = Entry(member, first.fresh, b"", first.since, first.load)
+    entry.mtime = seen.mtime if early.wrote or late.wrote else None
     return entry
 
 
-def _are_alike(one: Operation, other: Operation) -> bool:
-    return one.home == other.home and one.credentials == other.credentials and one.lease == other.lease
+def _are_alike(first: Entry, second: Entry) -> bool:
+    one, other = first.member, second.member
+    return one.credentials == other.credentials and one.lease == other.lease and first.guard == second.guard
 
 
 def _is_in_future(ctime: int, wall_ns: int) -> bool:

@@ -22,6 +22,7 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
 from qunfs.objects.ids import is_directory, type_of
 from qunfs.objects.locks import LOCK
+from qunfs.objects.naming import CREATE
 from qunfs.objects.permissions import READ, SEARCH, allows
 from qunfs.objects.receipts import ONCE
 from qunfs.objects.revocations import GUARDED
@@ -36,7 +37,7 @@ from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Method, Operation, Registry
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution, run_method, run_query
@@ -306,28 +307,29 @@ class Holder(Client):
         if _has_no_guard(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)
-        row = views[call.home].get(ATTRIBUTES_ROW) if call.method == SETATTR or call.method == COMMIT else None
+        row = views[call.home].get(ATTRIBUTES_ROW) if call.method in (SETATTR, COMMIT, CREATE) else None
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
         entry = Entry(member, call.fresh, run.answer, self._now)
-        if row is not None and run.code is Code.OK:
+        entry.before = None if call.method == COMMIT else row
+        if row is not None and run.code is Code.OK and call.method != CREATE:
             seen = unpack_attributes(row)
             entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
-            entry.before = row if call.method == SETATTR else None
         if blocks is not None:
             entry.carry(blocks, appended)
-        if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, method, views):
+        if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, views[call.home]):
             return None
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
         self.counters["updates gathered"] += 1
         return run.answer
 
-    def _keep(self, entry: Entry, method: Method, views: dict[int, Overlay]) -> bool:
+    def _keep(self, entry: Entry, view: Overlay) -> bool:
         """Put an update into the backlog, if it can be as one with the last; whether the journal has it."""
-        last = None if entry.before is None else self.backlog.last_unsent()
-        both = None if last is None else folded(last, entry, method, views[entry.member.home], self.wall_ns)
+        last, after, both = self.backlog.last_unsent(), view.get(ATTRIBUTES_ROW), None
+        if last is not None and after is not None and entry.member.method == SETATTR:
+            both = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
         if both is None:
             return self.backlog.add(entry, self._quorums.n)
         if not self.backlog.fold(both):

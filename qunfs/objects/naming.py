@@ -13,7 +13,9 @@ from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
 from qunfs.objects.state import TARGET_ROW, VERIFIER_ROW, Entry
+from qunfs.protocol.model.operation import AGO_MAX_NS
 
+CREATE: Final = "dir.create"
 _REMOVAL: Final = fields(int, bytes, int)
 _WORD_MAX: Final = (1 << 32) - 1
 _NODE_TYPES: Final = (ftype3.NF3BLK, ftype3.NF3CHR, ftype3.NF3SOCK, ftype3.NF3FIFO)
@@ -21,16 +23,21 @@ _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 
 
-@update("dir.create", fields(int, bytes, int, tuple, (Nothing, bytes)), grows=True)
+@update(CREATE, fields(int, bytes, int, tuple, (Nothing, bytes, int)), grows=True)
 def create(call: Invocation) -> int:
     """CREATE of (directory, name, new id, changes, verifier or None): a regular file, unless the name exists.
 
     The answer names the id, as those of the others do: a repeated operation may have been issued with another.
     EXIST tells (id, type) of what is there, with which an unchecked or repeated exclusive CREATE goes on.
+    One that also stands for SETATTRs has no verifier, but the nanoseconds by which those have moved the ctime on.
     """
     where, name, obj, changes, verifier = call.argument
     node = _make(call, where, name, obj, _REGULAR, changes)
-    if verifier is not None:
+    if type(verifier) is int:
+        if not 0 <= verifier < AGO_MAX_NS:
+            raise Refusal(nfsstat3.NFS3ERR_INVAL)
+        node.attributes.ctime += verifier
+    elif verifier is not None:
         node.view.put(VERIFIER_ROW, parse_verifier(verifier))
     return node.obj
 

@@ -1,15 +1,20 @@
 """Queued SETATTRs that leave as one (docs/internals/file-layer.md, "Write-back")."""
 
+from dataclasses import replace
 from random import Random
 
+import msgpack
 import pytest
 
 from qunfs.delegation.holder import Mode
-from qunfs.protocol.model.operation import Call
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import AGO_MAX_NS, Call
 from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, by, chmod, create, setattr_, stat, touch, vain, wrote
 from tests.delegation.stage import Actor, Stage
 
 TAR = (wrote(FILE, 9, mtime=5), setattr_(FILE, uid=1000, gid=1000), chmod(FILE, 0o640))
+UNPACKED = (wrote(NEW, 9, mtime=5), setattr_(NEW, uid=1000, gid=1000), chmod(NEW, 0o640))
 CUT = setattr_(FILE, size=2, store=b"s" * 16)
 
 
@@ -30,10 +35,10 @@ def attributes(actor: Actor, obj: int = FILE):
     return actor.do(stat(obj)).attributes(obj)
 
 
-def ends_as_told(stage: Stage, holder: Actor) -> bool:
-    told = attributes(holder)
+def ends_as_told(stage: Stage, holder: Actor, obj: int = FILE) -> bool:
+    told = attributes(holder, obj)
     holder.flush()
-    return attributes(stage.other) == told and bool(holder.lease) and not holder.log
+    return attributes(stage.other, obj) == told and bool(holder.lease) and not holder.log
 
 
 @pytest.mark.parametrize("mode", [Mode.ASYNC, Mode.WRITE_THROUGH])
@@ -80,6 +85,47 @@ def test_replicas_end_as_the_holder_has_told(stage: Stage, holder: Actor) -> Non
 
 def test_no_update_is_folded_past_another(holder: Actor) -> None:
     assert gather(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
+
+
+def test_a_new_file_leaves_as_its_create(stage: Stage, holder: Actor) -> None:
+    assert gather(holder, create(DIR, b"new"), *UNPACKED) == 1
+    told = attributes(holder, DIR)
+    assert ends_as_told(stage, holder, NEW)
+    found = attributes(stage.other, NEW)
+    assert (found.size, found.mtime, found.mode) == (9, 5, 0o640)
+    assert attributes(stage.other, DIR) == told
+    assert found.ctime > told.ctime
+
+
+def test_a_create_takes_in_nothing_of_its_directory(stage: Stage, holder: Actor) -> None:
+    assert gather(holder, create(DIR, b"new"), chmod(DIR, 0o700)) == 2
+    assert ends_as_told(stage, holder, DIR)
+
+
+def test_new_files_end_as_the_holder_has_told(stage: Stage, holder: Actor) -> None:
+    chance = Random(1)
+    holder.do(chmod(DIR, 0o2777))
+    for obj in range(NEW, NEW + 40 * stage.quorums.n, stage.quorums.n):
+        calls = [wrote(obj, 9, mtime=5), setattr_(obj, uid=1000, gid=1000), chmod(obj, 0o6777), chmod(obj, 0)]
+        calls += [wrote(obj, 3), touch(obj, 7), setattr_(obj, atime=8), setattr_(obj, size=0, store=b"t" * 16)]
+        gather(holder, create(DIR, b"%d" % obj, obj), *chance.choices(calls, k=3))
+        assert ends_as_told(stage, holder, obj)
+    assert holder.counters["updates folded"] > 80
+
+
+def test_a_late_create_keeps_what_it_took_in_under_another_name(stage: Stage, holder: Actor) -> None:
+    assert gather(holder, create(DIR, b"new"), *UNPACKED) == 1
+    told = attributes(holder, NEW)
+    assert overtaken(stage, holder, create(DIR, b"new", NEW + stage.quorums.n)) == 1
+    found = attributes(stage.other, NEW)
+    assert (found.size, found.mtime, found.mode) == (told.size, told.mtime, told.mode)
+
+
+@pytest.mark.parametrize("later_ns", [-1, AGO_MAX_NS, 1 << 63])
+def test_a_create_cannot_choose_its_ctime(stage: Stage, later_ns: int) -> None:
+    call = create(ROOT, b"new")
+    call = replace(call, argument=msgpack.packb([*msgpack.unpackb(call.argument)[:4], later_ns]))
+    assert stage.other.do(call).status is nfsstat3.NFS3ERR_INVAL
 
 
 def test_nothing_is_folded_into_a_chain_that_has_left(stage: Stage, holder: Actor) -> None:

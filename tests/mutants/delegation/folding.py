@@ -2,6 +2,7 @@
 
 from qunfs.delegation import folding
 from qunfs.delegation.backlog import Backlog
+from qunfs.objects import naming
 from qunfs.protocol.client import update
 from qunfs.protocol.store.interface import Overlay
 from tests.mutants.mutant import mutant
@@ -12,16 +13,26 @@ TESTS = "tests/delegation/test_folding.py"
 
 
 class _LikeAny(bytes):
-    __hash__ = bytes.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        return True
+    def __ne__(self, other: object) -> bool:
+        return False
 
 
 @mutant("9: SETATTRs are folded", WHERE, f"{TESTS}::test_what_tar_sets_leaves_as_one_update")
 def nothing_folded() -> None:
     """Replicas run each of them."""
     returns(folding.folded, None)
+
+
+@mutant("9: also into a CREATE", WHERE, f"{TESTS}::test_a_new_file_leaves_as_its_create")
+def creates_take_nothing_in() -> None:
+    """Replicas run two updates for each new file."""
+    returns(folding._as_create, None)
+
+
+@mutant("9: a CREATE's ctime is bounded", WHERE, f"{TESTS}::test_a_create_cannot_choose_its_ctime")
+def any_ctime() -> None:
+    """A client makes a file whose ctime cannot grow."""
+    naming.AGO_MAX_NS = 1 << 64
 
 
 @mutant("9: only with the same end", WHERE, f"{TESTS}::test_a_fold_that_would_end_otherwise_is_not_made")
