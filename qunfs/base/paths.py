@@ -33,11 +33,14 @@ def absolute(path: Path) -> Path:
         raise LocalError(f"{path}: the current directory was removed; go elsewhere or give absolute paths") from error
 
 
-def sync_directory(directory: Path) -> None:
-    """Have the names in a directory survive a power cut.  Raises OSError."""
+def sync_directory(directory: Path, *, names_only: bool = False) -> None:
+    """Have the names in a directory survive a power cut.  Raises OSError.
+
+    A mount of ours also syncs all files below it, unless ``names_only``.
+    """
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(opened)
+        (os.fdatasync if names_only else os.fsync)(opened)
     finally:
         os.close(opened)
 

@@ -100,9 +100,7 @@ def mounts(
     from qunfs.bench.levels.faults import Faults
     from qunfs.bench.levels.places import under
     from qunfs.daemons.mount_options import parse_options, typed_options
-    from qunfs.host.fuse_checks import require_fuse
 
-    require_fuse()
     for options in variants.values():  # so that a misspelt one costs no run
         typed_options(parse_options([options]))
     with contextlib.ExitStack() as stack:

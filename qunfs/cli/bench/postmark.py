@@ -169,7 +169,9 @@ def _through_fuse(
     from qunfs.bench.harness.places import yardsticks
     from qunfs.bench.system import temporary_directory
     from qunfs.bench.workloads.postmark.postmark_floor import NOCTO, in_turns
+    from qunfs.host.fuse_checks import require_fuse
 
+    require_fuse()
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     options = f"attr_timeout={timeout},entry_timeout={timeout}"
     if nocto:

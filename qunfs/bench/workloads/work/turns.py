@@ -13,6 +13,7 @@ from pathlib import Path
 from statistics import fmean, geometric_mean
 from typing import Final
 
+from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.document import (
     FOREIGN_MAX,
     PERCENTILE_FIELDS,
@@ -80,28 +81,19 @@ def _all_steps(job: Job, place: Place, tell: Tell, strike: Strike) -> Figures:
     return _whole(parts, place.servers)
 
 
-def _sync_names(top: Path) -> None:
-    """Wait for write-back.  An fsync would also sync all files below on a mount of ours, and on no rival."""
-    fd = os.open(top, os.O_RDONLY)
-    try:
-        os.fdatasync(fd)
-    finally:
-        os.close(fd)
-
-
 def _measure(job: Job, step: Step, top: Path, place: Place, serving: Sequence[int], strike: Strike) -> Figures:
     """One step; each entry of the tree counts as an operation."""
     servers, is_yardstick = place.servers, place.configuration["b"] is None and "rival" not in place.configuration
     os.sync()  # or what was written before goes to the disk meanwhile
     job.run(step.before, top)  # not synced: freeing blocks on the disk would be most of rm's time, everywhere
-    _sync_names(top)
+    sync_directory(top, names_only=True)  # no rival would sync the files below
     before = look(servers.pids(), servers.ask(), serving)
     programs_s, mount_s = _children_cpu_s(), sum(map(cpu_s, serving))
     with strike():
         began = time.monotonic()
         output = job.run(step.command, top)
         if not is_yardstick:  # there it would wait for the local disk, which a mount of ours does not
-            _sync_names(top)
+            sync_directory(top, names_only=True)
         seconds = time.monotonic() - began
     programs_s, mount_s = _children_cpu_s() - programs_s, sum(map(cpu_s, serving)) - mount_s
     after = look(servers.pids(), servers.ask(), serving)
