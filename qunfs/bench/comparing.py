@@ -3,7 +3,7 @@
 import math
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -39,8 +39,6 @@ class Plan:
     through_fuse: tuple[int, int] | None
     """The same through FUSE; None to leave it out."""
     contending: Sequence[int] = _ALL_CONTENDING
-    hurry_after_s: float = math.inf
-    """From then on nothing is repeated."""
     skip_after_s: float = math.inf
     """From then on a level has counters only, and the baseline."""
 
@@ -53,7 +51,6 @@ QUICK: Final = Plan(
     direct=(20, 60),
     through_fuse=None,
     contending=(0, contention.CONTENDING_MAX),
-    skip_after_s=120.0,
 )
 FULL: Final = Plan(
     timing=Timing(seconds=3.0, warm_up_s=0.7, repeat=5, attempts=ATTEMPTS),
@@ -97,7 +94,7 @@ class Comparison:
             observed(system) as servers,
         ):
             self._counter(system, servers, "increment", self.plan.clients)
-            if self._elapsed_s() < self.plan.skip_after_s:
+            if time.monotonic() - self._began < self.plan.skip_after_s:
                 self._counter(system, servers, "fetch", sorted({self.plan.clients[0], self.plan.clients[-1]}))
                 self._service(system, on_step)
                 if b == CONTENTION_FAULTS:
@@ -112,7 +109,7 @@ class Comparison:
     def _counter(self, system: System, servers: Servers, operation: str, clients: Sequence[int]) -> None:
         for count in clients:
             load = Load(count, operation=operation)
-            self._add(counter.measure(system, servers, load, self._timing(), self.tell.progress))
+            self._add(counter.measure(system, servers, load, self.plan.timing, self.tell.progress))
 
     def _stepper(self, b: int) -> Tell:
         return lambda text: self.tell.step(f"b={b}: {text}")
@@ -121,16 +118,8 @@ class Comparison:
         self.records.setdefault(str(one["workload"]), []).append(one)
         self.tell.record(one)
 
-    def _elapsed_s(self) -> float:
-        return time.monotonic() - self._began
-
-    def _timing(self) -> Timing:
-        if self._elapsed_s() < self.plan.hurry_after_s:
-            return self.plan.timing
-        return replace(self.plan.timing, repeat=1, attempts=1)
-
     def _service(self, system: System, on_step: Tell) -> None:
-        repeat, attempts = self._timing().repeat, self._timing().attempts
+        repeat, attempts = self.plan.timing.repeat, self.plan.timing.attempts
         on_step("calling the NFS procedures")
         self._add(service.nfs(system, self.plan.calls, repeat, attempts, self.tell.progress))
         on_step("direct calls that create, change and remove files")
@@ -168,7 +157,7 @@ class Comparison:
         on_step: Tell = lambda text: self.tell.step(f"PBFT, f={f}: {text}")  # noqa: E731 - the shape of _stepper
         with pbft.temporary_group(f, self.durability, self.place, on_step) as group:
             for clients in self.plan.clients:
-                self._add(pbft.measure(group, Load(clients), self._timing(), self.tell.progress))
+                self._add(pbft.measure(group, Load(clients), self.plan.timing, self.tell.progress))
 
 
 def rows(records: dict[str, list[Figures]], faults: Sequence[int]) -> list[Figures]:

@@ -31,10 +31,10 @@ class Plan:
     """Files and transactions."""
     clients: Sequence[int] = (1, 16)
     seconds_per_level: float = math.inf
-    """No further round is begun that would end later."""
+    """For the whole comparison."""
 
 
-QUICK: Final = Plan(Timing(0.8, 0.15, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=45.0)
+QUICK: Final = Plan(Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0)
 FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000))
 
 

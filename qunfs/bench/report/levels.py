@@ -169,7 +169,7 @@ class Table:
             lines.append("Faults strike during the run. Speeds include the stall, so short runs overstate their cost.")
         lines.append(self._spread())
         if any(one["disturbed"] for one in self.records.values()):
-            lines.append("* Disturbed: other programs used more than 5% of the processors.")
+            lines.append("* Disturbed: other programs or virtual machines used more than 5% of the processors.")
         return lines
 
     def _spread(self) -> str:

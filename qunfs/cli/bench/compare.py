@@ -1,6 +1,7 @@
 """``qunfs bench compare``: the whole comparison of fault levels, with a report."""
 
 import contextlib
+import math
 import time
 from collections.abc import Sequence
 from dataclasses import replace
@@ -12,6 +13,7 @@ import typer
 from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of, faulty_of
 from qunfs.cli.bench.options import (
     FAULTS_MAX,
+    FILES_MAX,
     ClientOption,
     FaultsOption,
     Numbers,
@@ -28,6 +30,7 @@ from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.bench.levels.turns import Plan
     from qunfs.bench.system import System
 
 __getattr__ = attributes_of(__name__)
@@ -37,6 +40,8 @@ ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
+_FOR_THE_TABLE: Final = 0.8
+"""Of the time: no further round begins that would end later.  The paper's benchmarks get what is left."""
 
 
 def compare(
@@ -65,6 +70,16 @@ def compare(
         typer.Option("--cluster", metavar="DIR", help="Measure this running cluster, without faults; may be repeated."),
     ] = None,
     client: ClientOption = None,
+    repeat: Annotated[
+        int | None,
+        typer.Option(
+            min=1, max=100, metavar="R", help="Rounds for the table, however long they take; otherwise up to 3."
+        ),
+    ] = None,
+    transactions: Annotated[
+        int | None,
+        typer.Option(min=10, max=FILES_MAX, metavar="N", help="Of its PostMark: 2,000, or 150 with --quick."),
+    ] = None,
 ) -> None:
     """Find out what fault levels cost.
 
@@ -83,7 +98,7 @@ def compare(
     from qunfs.bench.harness.document import document
     from qunfs.bench.harness.drawing import require_matplotlib
     from qunfs.bench.harness.existing import existing_system
-    from qunfs.bench.levels.turns import why_no_postmark
+    from qunfs.bench.levels import turns
     from qunfs.bench.system import interruptible, temporary_replicas
 
     refuse_beside_cluster(context)
@@ -91,18 +106,24 @@ def compare(
     if unlike_the_paper and given_of(context, ["durability"]):
         raise typer.BadParameter(f"{unlike_the_paper[0]} leaves out the paper's benchmarks: leave out --durability")
     names = faults_of(faults, faulty, under)
+    plan = turns.QUICK if quick else turns.FULL
+    if repeat:
+        plan = replace(plan, timing=replace(plan.timing, repeat=repeat), seconds_per_level=math.inf)
+    if transactions:
+        plan = replace(plan, postmark=(plan.postmark[0], transactions))
     require_matplotlib()
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, View() as view:
-        if lack := why_no_postmark():
+        if lack := turns.why_no_postmark():
             say(f"PostMark is left out: {lack}")
         systems = [existing_system(one, client, place, view.step, to_mount=not lack) for one in cluster or ()] or [
             temporary_replicas(b, "sync", place, view.of(b), contents=contents.value, t=t)
             for b in faults
             for t in faulty_of(b, faulty)
         ]
-        levels = _levels(systems, names, quick, lack, out, view)
-        others = [] if unlike_the_paper else _of_the_paper(faults, quick, lack, durability, place, out, view)
+        until = time.monotonic() + plan.seconds_per_level * len(systems)
+        levels = _levels(systems, names, plan, quick, lack, out, view)
+        others = [] if unlike_the_paper else _of_the_paper(faults, quick, until, lack, durability, place, out, view)
         _present([levels, *others], out, plot_to or out, view)
         every = [one for made in others or [levels] for one in made["results"]]
         target.only_json(document("compare", every, quick=quick, without_postmark=lack, levels=levels["results"]))
@@ -113,6 +134,7 @@ def compare(
 def _levels(
     systems: "Sequence[contextlib.AbstractContextManager[System]]",
     faults: list[str],
+    plan: "Plan",
     quick: bool,
     lack: str | None,
     out: Path,
@@ -124,8 +146,7 @@ def _levels(
     from qunfs.bench.levels import turns
     from qunfs.bench.levels.faults import Faults
 
-    plan = turns.QUICK if quick else turns.FULL
-    until = time.monotonic() + plan.seconds_per_level * len(systems)
+    until = time.monotonic() + _FOR_THE_TABLE * plan.seconds_per_level * len(systems)
     trials = turns.trials_of(plan, view.progress, with_postmark=not lack)
     with contextlib.ExitStack() as stack:
         levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
@@ -138,13 +159,20 @@ def _levels(
 
 
 def _of_the_paper(
-    faults: Numbers, quick: bool, lack: str | None, durability: Durability, place: Path | None, out: Path, view: View
+    faults: Numbers,
+    quick: bool,
+    until: float,
+    lack: str | None,
+    durability: Durability,
+    place: Path | None,
+    out: Path,
+    view: View,
 ) -> list[dict[str, Any]]:
     """A document for each workload, which is saved after each level."""
     from qunfs.bench.comparing import FULL, QUICK, Comparison, Progress
     from qunfs.bench.harness.document import document, save
 
-    plan = QUICK if quick else FULL
+    plan = replace(QUICK if quick else FULL, skip_after_s=until - time.monotonic())
     tell = Progress(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
     comparison = Comparison(replace(plan, through_fuse=None) if lack else plan, durability.value, place, tell)
     documents = []

@@ -92,8 +92,8 @@ def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp
 
 def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
-    plan = turns.Plan(Timing(1.0, 0.1, 2, 1), (20, 100), clients=(1,))
-    compare(monkeypatch, plan, "-b", 0, "-t", "0,1", "--out", tmp_path, "--in", place)
+    plan = turns.Plan(Timing(1.0, 0.1, 1, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    compare(monkeypatch, plan, "--repeat", 2, "-b", 0, "-t", "0,1", "--out", tmp_path, "--in", place)
     assert "PostMark was not run: " in capsys.readouterr().out
     assert "PostMark was not run: " in (tmp_path / "report.html").read_text()
     found = json.loads((tmp_path / "levels.json").read_text())["results"]
@@ -102,6 +102,15 @@ def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, c
         (1, "healthy", 2),
         (1, "dead", 2),
     ]
+
+
+@needs_fuse
+def test_short_of_time_the_table_has_one_round_and_the_paper_only_counters(place, tmp_path, monkeypatch):
+    plan = turns.Plan(Timing(0.3, 0.1, 3, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    compare(monkeypatch, plan, "-b", 0, "--transactions", 20, "--out", tmp_path, "--in", place)
+    postmark, _ = json.loads((tmp_path / "levels.json").read_text())["results"]
+    assert (postmark["repeat"], postmark["transactions"]) == (1, 20)
+    assert json.loads((tmp_path / "counter.json").read_text())["left_out"] == [0]
 
 
 @pytest.mark.parametrize(
