@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.bench.harness.document import document, save
+from qunfs.bench.report.attack_table import WORKS
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts
 from tests.bench.records import record
@@ -35,6 +37,27 @@ def test_the_pages_agree_with_the_results():
     assert ended.returncode == 0, ended.stderr
 
 
+@pytest.mark.parametrize("page", ["README.md", "docs/reference/performance.md"])
+def test_no_figure_is_written_by_hand(page):
+    prose = re.sub(r"<!-- figures: .*?<!-- end -->", "", (ROOT / page).read_text(), flags=re.DOTALL)
+    assert re.findall(r"\d ?(?:%|/s|(?:[mµ]?s|[KMG]i?B|bytes|times|x)\b)", prose) == []
+
+
+def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
+    def beside(variant, attackers, share):
+        same = {"variant": variant, "attackers": attackers, "goodput_share": share, "ops_per_s": 100 * share}
+        return [record("attack", 1) | same | {"work": work, "repeat": 1, "seconds": 1} for work in WORKS]
+
+    runs = [*beside("none", 0, 1), *beside("barriers", 1, 0.7), *beside("copies", 1, 0.4), *beside("fickle", 1, 0.9)]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack", "room")
+    ended = script("build-figures", tmp_path, "--root", top)
+    assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
+    page = (top / "README.md").read_text()
+    assert "| 1 client, `b=1` | 0.40 | 0.40 | 0.40 |\n| 1 server, `b=1` | 0.90 | 0.90 | 0.90 |\n" in page
+    assert "\nold\n" not in page
+
+
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
     def one(variant, seconds, **more):
         size = {"repeat": 5, "entries": 10, "files": 1, "transactions": 10}
@@ -43,13 +66,11 @@ def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed
 
     ours = one("fuse, writeback", 2, b=1, contents="replicated", share_of_glusterfs=3, share_of_mine=4, disturbed=True)
     save(document("work", [ours, one("glusterfs", 6, rival=True), one("mine", 8, rival=True)]), tmp_path / "work.json")
-    top = checkout(tmp_path / "top", "work")
+    top = checkout(tmp_path / "top", "summary", "work")
     assert script("build-figures", tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert (
-        "| qunfs, replicated contents, `-o writeback` \\* | 2.00 | 3.00 |\n| GlusterFS, three copies | 6.00 | - |"
-        in page
-    )
+    assert "| qunfs, replicated contents, `-o writeback` \\* | 3.00 |\n" in page
+    assert "| qunfs, replicated contents, `-o writeback` \\* | 2.00 |\n| GlusterFS, three copies | 6.00 |\n" in page
     assert "mine" not in page + json.dumps(json.loads((top / "docs/figures/work.json").read_text())["results"])
     assert script("build-figures", "--check", "--root", top).returncode == 0
     (top / "README.md").write_text(page.replace("3.00", "3.50"))
