@@ -54,7 +54,7 @@ class BlockClient(Driver[Dispatcher]):
         return usable_room(self._cluster.quorums, disks, list(self._client.usages.values()))
 
     def space(self) -> float:
-        """The bytes that this client can still store, by the servers' notices; infinite if they send none."""
+        """The bytes that this client can still store, by the servers' notices; infinite until enough have come."""
         return self._client.space
 
     def lack_of_space(self) -> OSError:

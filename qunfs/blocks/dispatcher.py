@@ -96,9 +96,7 @@ class Dispatcher:
                 job, _ = lane.unsent.popitem(last=False)
                 lane.sent.append(job)
                 self.counters["block_requests"] += 1
-                detail = job.verb
-                if kind == PUT:
-                    detail = (detail if self.left.get(server) else 0) | (MORE if lane.can_send() else 0)
+                detail = job.verb | (MORE if kind == PUT and lane.can_send() else 0)
                 return bytes((kind, detail)) + job.name, job.body
         self.sending.discard(server)
         return None

@@ -20,7 +20,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 PUT, GET, QUESTION = KINDS = range(3)
 NOTICE: Final = 3
 WATCH: Final = 1
-"""As the time in USAGE: send notices.  Earlier releases ignore it."""
+"""As the time in USAGE: send notices."""
 NOTICES_MAX: Final = 256
 """Between two answers to USAGE."""
 MORE: Final = 1
@@ -65,7 +65,7 @@ class Verb(IntEnum):
 
 
 class Draw(IntEnum):
-    """In the second byte of a put: how far it may go beyond a limit.  Only for servers that send notices."""
+    """In the second byte of a put: how far it may go beyond a limit."""
 
     NOTHING = 0
     ACCEPTED = 2

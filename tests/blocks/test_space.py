@@ -62,10 +62,10 @@ def test_a_liar_does_not_choose_the_error():
 class Tight(World):
     """Full servers take what may be drawn."""
 
-    def __init__(self, full, notices=True):
+    def __init__(self, full):
         super().__init__()
         self.faults, self.drawn = dict.fromkeys(full, "full"), 0
-        for server in self.servers if notices else ():
+        for server in self.servers:
             self.client.receive(server, messages.pack_notice(Left(Status.FULL, 0)), self.now)
 
     def answer(self, store, fault, request):
@@ -82,11 +82,6 @@ class Tight(World):
 def test_only_the_copies_that_fit_nowhere_overdraw(full):
     world = Tight(range(full))
     assert (world.put_drawing(), world.drawn) == ([None], max(0, full - 3))
-
-
-def test_servers_of_earlier_releases_are_not_asked_to_overdraw():
-    world = Tight(range(6), notices=False)
-    assert (world.put_drawing(), world.drawn) == (errno.ENOSPC, 0)
 
 
 def test_a_server_cannot_flood_a_client_with_notices():
