@@ -187,10 +187,10 @@ class Holder(Client):
         """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
         return self.sender.due(bool(self._held_back) or not self.tenure.lease)
 
-    def submit_flush(self, now: float, obj: int = 0) -> int:
-        """The ticket of a completion that comes when the replicas have all that is gathered, or that of one object."""
+    def submit_flush(self, now: float, until: int | None = None) -> int:
+        """The ticket of a completion that comes when the replicas have all that is gathered, or so many entries."""
         self._now = now
-        after = self.backlog.last_of.get(obj, 0) if obj else self.backlog.added
+        after = self.backlog.added if until is None else until
         return self._forward(_Request(self._new_ticket(), [], False, after, now))
 
     def submit_ahead(self, call: Call, now: float) -> int:
@@ -295,8 +295,12 @@ class Holder(Client):
     def _may_gather(self, call: Call) -> bool:
         if self._mode is not Mode.ASYNC and call.home not in self.deferred:
             return False
-        has_room = len(self.backlog.entries) < BACKLOG_MAX and not self._context.shortage.prevents_growth(self.rpc.here)
-        return has_room and self.sender.has_time(self.tenure.opening_s) and not call.everyone and self._knows(call)
+        has_room = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
+        return has_room and not call.everyone and self._knows(call)
+
+    def is_full(self) -> bool:
+        """Whether the backlog takes no more before a chain has ended."""
+        return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
 
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """The answer of an update on the copies; None if it has to go to the replicas after all."""

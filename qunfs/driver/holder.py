@@ -100,10 +100,10 @@ class HoldingClient(QuClient):
         if not any(entry.is_held for entry in self.holder.backlog.entries):
             super()._wait_alone(waiter)
 
-    async def flush(self, obj: int = 0) -> None:
-        """Wait until the replicas have all that was gathered, or that of one object.  Raises what keeps it away."""
+    async def flush(self, until: int | None = None) -> None:
+        """Wait until the replicas have all that was gathered, or so many entries.  Raises what keeps it away."""
         self._client.wall_ns = WALL.now()
-        await self._finish(self.holder.submit_flush(time.monotonic(), obj))
+        await self._finish(self.holder.submit_flush(time.monotonic(), until))
 
     async def ahead(self, call: Call) -> Any:
         """What :meth:`update` or :meth:`query` returns, without waiting for what was gathered."""

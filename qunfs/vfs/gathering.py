@@ -88,6 +88,14 @@ class Gathering:
             return None
         return self.outbox if self.outbox.has_room(size) else None
 
+    async def wait_for_room(self, obj: int, size: int) -> None:
+        """With write-back, before a commit of so many bytes.  One that is not queued waits until the queue is empty."""
+        while (
+            self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
+        ):
+            assert self._client is not None
+            await self._client.flush(self._client.holder.backlog.done + 1)
+
     def lease(self) -> bytes:
         """The mount's lease; empty unless it is valid."""
         tenure = None if self._client is None else self._client.holder.tenure
@@ -132,7 +140,7 @@ class Gathering:
     async def flush(self, obj: int = 0) -> None:
         """Wait until the replicas have all that was acknowledged, or that of one object."""
         if self._client is not None and self._client.holder.backlog.entries:
-            await self._client.flush(obj)
+            await self._client.flush(self._client.holder.backlog.last_of.get(obj, 0) if obj else None)
 
     async def sync(self) -> None:
         """The same, and EIO if they have refused some of it for which no call had failed when this one began."""

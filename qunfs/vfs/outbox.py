@@ -59,6 +59,12 @@ class Outbox:
         """For a commit with about so many bytes of blocks."""
         return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
 
+    def is_crowded(self, size: int) -> bool:
+        """Whether such a commit has to let others leave first, and they can."""
+        holder = self._holder
+        is_full = holder.is_full() or size <= self._allowed < holder.backlog.carried + size
+        return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
+
     def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
         """Its answer.  ``appended``: the sealed bytes of one that only appends.  Raises NotQueued."""
         has_room = self.has_room(sum(map(len, blocks.values())))

@@ -232,6 +232,8 @@ class ReplicatedContents:
         if file.draft is None and (new.wrote or (new.size and not is_replicated(file))):
             await self._local.commit(file, new, who, guard)
             return
+        if file.draft is not None:
+            await self._files.gathering.wait_for_room(file.object, file.draft.held)
         try:
             if guard is not None or self._is_locking(file.object) or not await self._roots.queue(file, new, who):
                 await self._roots.commit(file, new, who, guard)

@@ -303,6 +303,27 @@ async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks,
     await gathering.sync()
 
 
+@pytest.mark.parametrize("bound", ["entries", "bytes"])
+async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks, store, bound) -> None:
+    async def flush(until: int) -> None:
+        ticket = holder.client.submit_flush(holder.now(), until)
+        await store(holder)
+        holder.end(ticket)
+
+    client, backlog = SimpleNamespace(holder=holder.client, flush=flush), holder.client.backlog
+    box = outbox.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, float)
+    gathering, size = Gathering(client, Mode.ASYNC, box), (256 << 10) - 1 if bound == "bytes" else 0
+    gathering.lease_on = lambda _: holder.lease
+    gather(holder, NEW, b"one")
+    for number in range(511 if bound == "entries" else 99):
+        assert holder.knows(chmod((FILE, DIR)[number % 2], 0o700 + number % 64))
+    assert box.is_crowded(size)
+    await gathering.wait_for_room(NEW, size)
+    assert box.has_room(size)
+    assert not holder.client.is_full()
+    assert len(backlog.entries) > 50
+
+
 async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
     draft, theirs = Draft(Vault(blocks, SEAL)), Draft(Vault(blocks, SEAL))
     draft.write(0, b"mine")
