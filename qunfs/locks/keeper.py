@@ -138,6 +138,15 @@ class Keeper:
         """Whether a user's changes depend on the claim.  Unlocking commits no other file, so that may be afterwards."""
         return self.has_lock_of(uid) or uid in self.unclosed.values()
 
+    def got_pages(self, uid: int, obj: int) -> None:
+        """Pages of a mapping do not say when they were written: it may have been under any lock of their user."""
+        if uid not in self.users or obj == self.obj:
+            return
+        if self.is_discarding() and not self._spares_file:
+            self.losers.add(uid)
+        else:
+            self.unclosed[obj] = uid
+
     def forbids(self, uid: int, obj: int) -> bool:
         """Whether a loss keeps a user from changing an object."""
         if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):

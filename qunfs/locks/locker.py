@@ -196,6 +196,11 @@ class Locker:
             if keeper.table.held and keeper.obj != obj and keeper.has_lock_of(uid):
                 keeper.unclosed[obj] = uid
 
+    def got_pages(self, uid: int, obj: int) -> None:
+        """Of a mapping, before they are admitted."""
+        for keeper in self.keepers.values():
+            keeper.got_pages(uid, obj)
+
     def closed(self, obj: int) -> None:
         for keeper in self.keepers.values():
             keeper.unclosed.pop(obj, None)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
+from qunfs.locks.errors import LockLost
 from qunfs.locks.locker import Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
@@ -268,7 +269,10 @@ class FileLayer:
         ``before`` is called when nothing can come between it and the write any more.  ``appends``: if not as the handle
         was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
         """
+        discards = handle.file.discards
         if self.locker is not None and self.locker.keepers:
+            if mapped:
+                self.locker.got_pages(handle.credentials.uid, handle.file.object)
             await self.admit(handle)
         file, appends = handle.file, handle.appends if appends is None else appends
         is_here = self._files.is_here(file.known)
@@ -281,6 +285,8 @@ class FileLayer:
             if data:
                 await self.require_space(file, len(data))
             async with file.lock:  # apart from truncations and commits
+                if mapped and file.discards != discards:  # these pages are older than that
+                    raise LockLost
                 if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
                     self.locker.admits(handle.credentials.uid, file.object)
                     if file.replicated is not None:

@@ -165,11 +165,15 @@ class FileLocks:
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
         """Local contents stay: they are in the folder already, where no other holder writes."""
+        for file in self._files.all():
+            if file.users and file.replicated is not None:
+                with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+                    await self._pages.write_back(file)  # which ends the pages of all who have used the claim
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
-                    await self._pages.write_back(file)  # which fails, and so ends them
                     async with file.lock:
+                        file.discards += 1
                         if file.dirty and not file.removed:
                             self._files.drop_writes(file, "what was written to it under a lost lock is dropped")
                     await self._pages.refresh(file)

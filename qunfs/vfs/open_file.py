@@ -107,6 +107,8 @@ class OpenFile:
     removed: bool = False
     at_removal: fattr3 | None = None
     """As the replicas had them last, if it was removed here."""
+    discards: int = 0
+    """How often what was written to it under a lost lock has been dropped."""
     doubted: bool = False
     """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)

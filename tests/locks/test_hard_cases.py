@@ -1,5 +1,6 @@
 """Where two rules of docs/internals/locks.md meet, races, and what a malevolent client may try."""
 
+import contextlib
 import operator
 
 import pytest
@@ -292,3 +293,47 @@ async def test_nobody_can_give_a_bell_another_type(site, clock):
     bell = bell_of(a.core.client)
     with pytest.raises(AssertionError, match="WRONG_TYPE"):
         await b.core.update(Call(RECALL, ((bell, "file"),), pack(0), BOB, bell))
+
+
+class Mapping:
+    """A kernel with one dirty page, which it drops if that is refused."""
+
+    def __init__(self, site, handle, data):
+        self._site, self._handle, self.data = site, handle, data
+        site.locks.attach(site.layer, site.files, self)
+
+    async def refresh(self, file):
+        await self.write_back(file)
+
+    async def write_back(self, file):
+        if file is self._handle.file and self.data:
+            data, self.data = self.data, b""
+            with contextlib.suppress(OSError):
+                await self._site.layer.write(self._handle, 0, data, mapped=True)
+
+
+@pytest.mark.parametrize("sent", ["before the outage", "in doubt", "after the loss"])
+@pytest.mark.parametrize("who", [ALICE, BOB])
+async def test_pages_of_another_file_that_come_after_the_unlock_are_fenced(site, clock, nursery, sent, who):
+    a, b = site(), site()
+    obj, other = await a.create(), await a.create(b"g")
+    handle = await a.open(other, who)
+    assert await a.take(lock(obj))
+    kernel = Mapping(a, handle, b"old")
+    await a.locks.unlock(lock(obj))
+    if sent == "before the outage":
+        await kernel.write_back(handle.file)
+    a.link.is_up = False
+    assert await b.take(lock(obj), wait=True)
+    theirs = await b.open(other)
+    await b.layer.write(theirs, 0, b"new")
+    await b.layer.release(theirs)
+    if sent == "in doubt":
+        nursery.start_soon(kernel.write_back, handle.file)
+        await trio.sleep(1)
+    a.link.is_up = True
+    await trio.sleep(2)
+    await kernel.write_back(handle.file)
+    with contextlib.suppress(OSError):
+        await a.layer.release(handle)
+    assert await b.contents(other) == (b"new" if who == ALICE else b"old")

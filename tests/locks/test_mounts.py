@@ -211,6 +211,25 @@ def test_mapped_pages_of_other_files_go_with_the_lock(paths):
         assert theirs[:] == b"new"
 
 
+def test_mapped_pages_of_other_files_do_not_outlast_a_lost_claim(paths):
+    (daemon,) = mounts.daemons_of(paths[0].parent)
+    data = [path.with_name("mapped and lost") for path in paths]
+    data[0].write_bytes(b"old")
+    with opened(paths[0]) as fd, opened(paths[1]) as other, opened(data[0]) as mapped, mmap.mmap(mapped, 3) as ours:
+        fcntl.flock(fd, TRY)
+        ours[:] = b"own"
+        fcntl.flock(fd, fcntl.LOCK_UN)
+        with stopped(daemon):
+            fcntl.flock(other, TRY)
+            with opened(data[1]) as theirs:
+                os.write(theirs, b"new")
+        with refused(errno.EIO):
+            ours.flush()
+        with contextlib.suppress(OSError):  # it may tell of the loss once more
+            os.fsync(mapped)
+    assert [path.read_bytes() for path in data] == [b"new", b"new"]
+
+
 def test_open_files_that_wait_for_each_other_get_no_edeadlk(paths):
     with opened(paths[0]) as fd, opened(paths[0]) as other, ThreadPoolExecutor() as pool:
         ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 0, 1)

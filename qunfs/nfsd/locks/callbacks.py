@@ -85,6 +85,15 @@ class Callbacks:
             return False
         return True
 
+    async def runs_lockd(self, address: Address) -> bool:
+        """Whether a client may have locks.  Linux runs none for mounts with ``nolock``."""
+        try:
+            async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
+                await client.call(_NULL)
+        except FAILURES:
+            return False
+        return True
+
     async def restarted(self, address: Address, state: int, *, must_hear: bool = True) -> bool:
         """Ask for locks to be reclaimed; whether that was heard."""
         try:

@@ -98,7 +98,7 @@ class LockManager:
         self._met: Recent[Address, _Visit] = Recent(_MET_KEPT)
         self._in_doubt = {host.address for host in self._may_reclaim}
         self._unaware = set(self._in_doubt)
-        """Those that had locks and have not heard of the restart."""
+        """Those that may have had locks and have not heard of the restart."""
         self.losses: Final = Losses(Quota("lost locks", *bounds.locks))
         self.table: Final = Holdings(
             locker,
@@ -182,7 +182,7 @@ class LockManager:
         if self.is_advertised or address in self._unaware:
             await self._meet(address, arrival)
         if address in self._unaware:
-            log.warning("%s has lost a lock and cannot be told: its changes fail until its rpc.statd answers", address)
+            log.warning("%s may have lost a lock and cannot be told: no changes until its rpc.statd answers", address)
             raise StatusError(nfsstat3.NFS3ERR_IO)
         await self._locker.admit(uid, obj)
         if any(lock.uid == uid for lock in self.losses.at(address)):
@@ -214,6 +214,8 @@ class LockManager:
             if await self._call(address, partial(self._callbacks.restarted, address, self.state, must_hear=False)):
                 self._unaware.discard(address)
                 await trio.sleep(RECLAIM_S)
+            elif await self._call(address, partial(self._callbacks.runs_lockd, address)):
+                self._unaware.add(address)
         met.set()
 
     def rebooted(self, peer: Peer, name: bytes, state: int | None) -> None:

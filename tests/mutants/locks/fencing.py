@@ -153,6 +153,12 @@ def a_late_unlock_drops_all_writes() -> None:
     wrap(Keeper._doom, lambda real, self, users, **_: real(self, users))
 
 
+@mutant("4: mapped pages too", WHERE, f"{HARD}::test_pages_of_another_file_that_come_after_the_unlock_are_fenced")
+def late_pages_are_under_no_claim() -> None:
+    """The kernel writes them back over the next holder's bytes."""
+    returns(Keeper.got_pages, None)
+
+
 @mutant("5: queued updates name the claims", WHERE, f"{QUEUED}::test_nothing_lands_after_the_revocation")
 def queued_updates_have_no_guard() -> None:
     """A journal is sent over the next holder's work."""

@@ -70,7 +70,7 @@ class Daemons:
     """Stands in for the callbacks: clients take every offer."""
 
     def __init__(self):
-        self.offered, self.on_restart, self.deaf = [], {}, set()
+        self.offered, self.on_restart, self.deaf, self.lockers = [], {}, set(), set()
 
     async def granted(self, waiter):
         self.offered.append(str(address_of(waiter.lock)))
@@ -78,6 +78,9 @@ class Daemons:
 
     async def can_hear(self, address):
         return str(address) not in self.deaf
+
+    async def runs_lockd(self, address):
+        return str(address) in self.lockers
 
     async def restarted(self, address, _state, must_hear=True):
         if str(address) in self.deaf:
@@ -357,6 +360,17 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
         cluster.daemons.on_restart[bob.address] = lambda: bob.lock(1, 1, reclaim=True)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
         assert cluster.daemons.on_restart == {}
+
+
+async def test_so_is_one_whose_statd_has_ended_but_not_one_without_locks(cluster, autojump_clock):
+    async with cluster.serving(2) as (ann, _):
+        await ann.lock(0, 1)
+    async with cluster.serving(3) as (ann, bob):
+        cluster.manager.is_advertised = True
+        cluster.daemons.deaf, cluster.daemons.lockers = {ann.address, bob.address}, {ann.address}
+        assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
+        cluster.daemons.deaf.clear()
+        assert await ann.save(b"told") == "OK"
 
 
 async def test_so_is_one_that_comes_back_with_such_a_lock(cluster, autojump_clock, monkeypatch):

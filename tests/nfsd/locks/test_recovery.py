@@ -6,6 +6,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.monitor_list import FILE_NAME, MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.nfsd.rpc import Peer
@@ -106,6 +107,13 @@ async def test_there_is_no_grace_period_when_nobody_had_locks(site, monkeypatch)
     async with site.serving() as (ann, bob):
         assert await bob.lock() == await bob.unlock() == await ann.lock() == GRANTED
         await until(lambda: listed(site) == ["ann"])
+
+
+async def test_a_lockd_is_known_by_its_answer(site):
+    callbacks, ann = Callbacks("127.0.0.1", site.anns.told_port), ip_address("127.0.21.2")
+    assert await callbacks.runs_lockd(ann)
+    site.anns.told_port = 0
+    assert not await callbacks.runs_lockd(ann)
 
 
 async def test_a_client_that_could_not_be_told_of_a_restart_gets_no_lock(site, caplog):
