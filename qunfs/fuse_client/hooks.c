@@ -1,4 +1,4 @@
-/* Stands between libfuse and pyfuse3, and notes what pyfuse3 does not pass on.  It decides nothing: see hooks.py. */
+/* Stands between libfuse and pyfuse3, and notes what pyfuse3 does not pass on.  It has no logic: see hooks.py. */
 
 #define _GNU_SOURCE
 #define _FILE_OFFSET_BITS 64
@@ -71,6 +71,13 @@ static void note(fuse_req_t req)
         pyfuse3.name(req, ino, LIST arguments); \
     }
 KNOWN(DEFINE)
+
+/* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own. */
+static void on_init(void *data, struct fuse_conn_info *connection)
+{
+    connection->want &= ~FUSE_CAP_ATOMIC_O_TRUNC;
+    pyfuse3.init(data, connection);
+}
 
 static void on_readlink(fuse_req_t req, fuse_ino_t ino)
 {
@@ -149,7 +156,7 @@ static struct fuse_session *new_session(struct fuse_args *args, const struct fus
         pyfuse3 = ours;
 #define SET(name, ...) ours.name = on_##name;
         KNOWN(SET)
-        SET(readlink) SET(symlink) SET(fallocate) SET(lseek) SET(copy_file_range)
+        SET(init) SET(readlink) SET(symlink) SET(fallocate) SET(lseek) SET(copy_file_range)
         if (current->locks) {
             SET(getlk) SET(setlk) SET(flock)
         }

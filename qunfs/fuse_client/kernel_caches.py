@@ -52,8 +52,6 @@ class KernelCaches(Kernel):
         self._sizes: OrderedDict[int, Size] = OrderedDict()
         self._longer: set[int] = set()
         """Files that have grown without the kernel, until it is told of their attributes."""
-        self._emptied: set[int] = set()
-        """Files that it takes for empty, while it is not known whether they are going to be."""
         self.outdated: list[int] = []
         """Files of which it has pages that lack a direct write.  It must not take their new size before those go."""
         self._paged: OrderedDict[int, Version] = OrderedDict()
@@ -101,19 +99,6 @@ class KernelCaches(Kernel):
     def grew(self, obj: int, /) -> None:
         self._longer.add(obj)
 
-    def takes_for_empty(self, obj: int) -> None:
-        """At an open with O_TRUNC, even if it refuses that next."""
-        self._emptied.add(obj)
-        if had := self._sizes.get(obj):
-            had.lower(0)
-
-    def decided(self, obj: int, *, is_emptied: bool) -> None:
-        """What has become of that.  Answers that are under way may show the size from before."""
-        self._emptied.discard(obj)
-        if not is_emptied:
-            self.grew(obj)
-        self.invalidate(obj)
-
     def truncated(self, obj: int, size: int, /) -> None:
         had = self.size_of(obj)
         had.least = had.most = had.own = size
@@ -131,7 +116,7 @@ class KernelCaches(Kernel):
             return False
         if file.replicated is not None:
             return offset >= self.size_of(file.object).own
-        may_lag = file.local.mended_from is not None or file.object in self._longer or file.object in self._emptied
+        may_lag = file.local.mended_from is not None or file.object in self._longer
         return may_lag or offset >= file.size or not self.files.is_here(file.known)
 
     def written(self, obj: int, end: int, /) -> None:

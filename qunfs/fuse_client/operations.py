@@ -39,7 +39,6 @@ from qunfs.fuse_client.hooks import Kind, current
 from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
-from qunfs.fuse_client.late_truncations import CAPABILITIES, LateTruncations
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
@@ -68,8 +67,6 @@ from qunfs.vfs.replication import Replication
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 """Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
-_FMODE_EXEC: Final = 0x20
-"""Among the flags of an open by execve(2)."""
 
 
 class QunfsOperations(pyfuse3.Operations):
@@ -96,7 +93,7 @@ class QunfsOperations(pyfuse3.Operations):
         ``top`` is the directory that is mounted.
         """
         super().__init__()
-        self._service, self._top = service, top
+        self._service, self._top, self._revalidate = service, top, revalidate
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
         self._writers: dict[OpenFile, set[int]] = {}
@@ -122,7 +119,6 @@ class QunfsOperations(pyfuse3.Operations):
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
         self._direct_writes, self._has_only_local_contents = DirectWrites(self._pages.drop_for), replication is None
-        self._truncations = LateTruncations(self._handles, self._layer, kernel, self._pages)
         self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
@@ -225,7 +221,11 @@ class QunfsOperations(pyfuse3.Operations):
             await self.paths.require_own(self._credentials.of(ctx), ctx.pid, inode)
         file = self._files.find(inode)
         if fields.update_size or file is None:
-            return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+            was_there = file is not None and not file.removed
+            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+            if was_there and not (entry.st_nlink or fh or self._revalidate):  # nobody has asked whose the name is now
+                raise pyfuse3.FUSEError(errno.ESTALE)
+            return entry
         if fields.update_mtime:  # or pages that have changed before would move the time when they come
             await self._pages.write_back(file)
         defers = self._gathering.joins_changes and file in self._writers
@@ -324,7 +324,6 @@ class QunfsOperations(pyfuse3.Operations):
         self._handles[number] = handle
         fills = is_new and self._has_only_local_contents and flags & os.O_ACCMODE == os.O_WRONLY
         handle.is_direct = (fills or is_direct(handle)) and not flags & os.O_DSYNC  # see _synced
-        handle.executes = bool(flags & _FMODE_EXEC)
         if handle.writes:
             self._writers.setdefault(handle.file, set()).add(number)
         return number
@@ -352,10 +351,10 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
-        flags = self._truncations.flags_for(inode, flags)
         handle = await self._opener.open(inode, flags, credentials, ctx.pid)
         try:
-            await (self._truncations.opened(handle) if flags & os.O_TRUNC else self._pages.raise_size(handle.file))
+            if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:  # which needs no size, and mostly truncates next
+                await self._pages.raise_size(handle.file)
         except BaseException:
             self._layer.abandon(handle)
             raise
@@ -375,7 +374,6 @@ class QunfsOperations(pyfuse3.Operations):
     def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
         handle = self._handles[fh]
         handle.caller = current.thread
-        self._truncations.require_done(handle)
         if handle.file.replicated is None:
             appends = self._kernel.is_append(handle.file, off, current.flags)
             if current.mapped:
@@ -405,7 +403,6 @@ class QunfsOperations(pyfuse3.Operations):
         handle.caller = current.thread
         self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
         self._pages.returned(handle.file, current.thread)
-        self._truncations.require_done(handle)
         if self.locks is not None and handle.file.object in self.locks.owners:
             return self.locks.flush(handle.file.object, current.owner, self._layer.flush(handle))
         return self._layer.flush(handle)
@@ -419,7 +416,6 @@ class QunfsOperations(pyfuse3.Operations):
     @handler
     async def release(self, fh: int) -> None:
         handle = self._handles.pop(fh)
-        self._truncations.end(handle)
         self._stop_writing(handle, fh)
         if self.locks is not None and handle.file.object in self.locks.owners:
             self.locks.release(handle.file.object, fh)
@@ -457,8 +453,6 @@ class QunfsOperations(pyfuse3.Operations):
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         if not name:
             return await self._other_request(inode, ctx)
-        if name == CAPABILITIES and self._truncations.due(inode, ctx.pid):
-            return b"\0"
         require_served(name)
         return await self._getxattr(inode, name, ctx)
 
@@ -477,13 +471,9 @@ class QunfsOperations(pyfuse3.Operations):
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
         return await self._xattrs.listxattr(inode, ctx)
 
-    @retried(opens=True)
     @handler
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        if name == CAPABILITIES and (handle := self._truncations.due(inode, ctx.pid)):
-            await self._truncations.truncate(handle, self._credentials.of(ctx))
-        else:
-            await self._xattrs.removexattr(inode, name, ctx)
+        await self._xattrs.removexattr(inode, name, ctx)
 
     # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
 

@@ -24,7 +24,7 @@ import trio
 from qunfs.base.recent import remember
 from qunfs.fuse_client.interrupts import interruptible, requester
 from qunfs.fuse_client.places import SLACK_S, Place, Places
-from qunfs.fuse_client.purposes import call_of
+from qunfs.fuse_client.purposes import call_of, is_opening
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, nfsstat3
 from qunfs.objects.ids import ROOT, is_directory
@@ -186,8 +186,9 @@ class Paths:
             raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def require_own(self, who: Credentials, thread: int, obj: int) -> None:
-        """Before an object is changed by its name."""
-        if not await self.hold(self.doubts_to_open(thread, obj, None), who):
+        """Before a file is truncated by its name.  For O_TRUNC, the OPEN has just asked."""
+        doubts = self.doubts_to_open(thread, obj, None)
+        if doubts and not is_opening(thread) and not await self.hold(doubts, who):
             self.refused(thread, obj, opens=True)
             raise pyfuse3.FUSEError(errno.ESTALE)
 

@@ -1,4 +1,4 @@
-"""What a LOOKUP is for.  FUSE does not tell, but /proc shows the system call in which the thread waits."""
+"""What a request is for.  FUSE does not tell, but /proc shows the system call in which the thread waits."""
 
 import os
 from enum import Enum, auto
@@ -37,6 +37,11 @@ _PURPOSES: Final = {
     for number in numbers
 }
 
+_OPENS: Final = {"x86_64": (b"2", b"85", b"257", b"437"), "aarch64": (b"56", b"437")}.get(os.uname().machine, ())
+"""open, creat, openat and openat2."""
+_LOOKS_MAX: Final = 8
+"""At a thread that has sent its request and is yet to fall asleep."""
+
 _FLAGS_AT: Final = 3
 """/proc/PID/syscall has the call's number and its arguments: directory, path, flags."""
 
@@ -59,6 +64,26 @@ def purpose_of(thread: int, proc: str = "/proc") -> Purpose:
     if flags & os.O_PATH:  # no OPEN follows
         return Purpose.LOOKS
     return Purpose.CREATES if flags & os.O_CREAT and flags & os.O_EXCL else purpose
+
+
+def _awaited_call(thread: int) -> list[bytes]:
+    for _ in range(_LOOKS_MAX):
+        call = read_proc(f"/proc/{thread}/syscall")
+        if not call.startswith(b"running"):
+            break
+        os.sched_yield()
+    return call.split(b" ")
+
+
+def is_opening(thread: int) -> bool:
+    """Whether a thread is seen to wait in an open."""
+    return _awaited_call(thread)[0] in _OPENS
+
+
+def may_truncate(thread: int, writes: bool) -> bool:
+    """Whether the open in which a thread waits has O_TRUNC; if that cannot be seen, any that writes may."""
+    call = _awaited_call(thread)
+    return bool(int(call[_FLAGS_AT], 16) & os.O_TRUNC) if _PURPOSES.get(call[0]) is Purpose.OPENS else writes
 
 
 def is_of_new_name(thread: int) -> bool | None:

@@ -92,7 +92,7 @@ class AttributeWriter:
         self, inode: int, new: sattr3, credentials: Credentials, *, opened: bool
     ) -> pyfuse3.EntryAttributes:
         with self._files.using(inode) as file:
-            if not opened:  # an open descriptor keeps working even if another mount removed the file
+            if not opened and (new.size or not file.handles):  # an open file is known well enough to be emptied
                 await self._layer.know(file, credentials)
             await self._layer.truncate(file, new, credentials, granted=opened)
             if file.removed:

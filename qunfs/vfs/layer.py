@@ -120,11 +120,13 @@ class FileLayer:
         permit: Callable[[fattr3], None] | None = None,
         *,
         fetched: bool = False,
+        may_truncate: Callable[[], bool] = bool,
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
         ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
         ``fetched``: the caller uses the file, and has done what :meth:`fetch` does.
+        ``may_truncate``: whether that may follow; contents that cannot be used then fail only reads and writes.
         ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
         """
         writing = flags & os.O_ACCMODE != os.O_RDONLY
@@ -141,21 +143,16 @@ class FileLayer:
                 permit(file.known)
             else:
                 self._require_access(file.known, flags, credentials)
-            if flags & os.O_PATH:
-                pass  # the caller is going to truncate it
-            elif flags & os.O_TRUNC:
+            if flags & os.O_TRUNC:
                 await self.truncate(file, sattr3(size=0), credentials)
-            else:
-                if writing and not self._files.is_here(file.known):
-                    await self._take_over_if_empty(file, credentials)
-                self._files.require_here(file)
-                if not file.local.loaded or file.local.mending:
-                    await self._load(file, flags)
+            elif writing and not self._files.is_here(file.known):
+                await self._take_over_if_empty(file, credentials)
+            refusal = await self._find_contents(file, flags, may_truncate)
             handle = _handle(file, credentials, flags, self._gathering.refused)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
-            if not flags & os.O_PATH:
-                self._contents.opened(file)
+            if refusal is not None:
+                file.refusals[handle], handle.keeps_pages = refusal, False
         except BaseException:
             self._files.unpin(file)
             raise
@@ -170,6 +167,26 @@ class FileLayer:
             self._replication is not None and access != os.O_WRONLY and not may_read(attributes, who)
         ):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
+
+    async def _find_contents(self, file: OpenFile, flags: int, may_truncate: Callable[[], bool]) -> nfsstat3 | None:
+        """Raise why they cannot be used, or return it if a truncation may mend that."""
+        if not self._files.is_here(file.known) and file.known.size and may_truncate():
+            return nfsstat3.NFS3ERR_REMOTE
+        self._files.require_here(file)
+        try:
+            if not file.local.loaded or file.local.mending:
+                await self._load(file, flags)
+            self._contents.opened(file)
+        except StatusError as error:
+            if error.status is nfsstat3.NFS3ERR_STALE or not may_truncate():
+                raise
+            return error.status
+        return None
+
+    def _require_usable(self, handle: Handle) -> None:
+        if status := handle.file.refusals.get(handle):
+            self._files.require_here(handle.file)  # for its words in the log
+            raise StatusError(status)
 
     async def _load(self, file: OpenFile, flags: int) -> None:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
@@ -236,6 +253,8 @@ class FileLayer:
 
     def read(self, handle: Handle, offset: int, size: int) -> Coroutine[Any, Any, bytes]:
         """Contents from an offset; short only at the end of the file."""
+        if handle.file.refusals:
+            self._require_usable(handle)
         if self.locker is not None and handle.file.object in self.locker.keepers:
             return self._read_locked(handle, offset, size)
         return self._contents.read(handle, offset, size)
@@ -270,6 +289,8 @@ class FileLayer:
         was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
         """
         discards = handle.file.discards
+        if handle.file.refusals:
+            self._require_usable(handle)
         if self.locker is not None and self.locker.keepers:
             if mapped:
                 self.locker.got_pages(handle.credentials.uid, handle.file.object)
@@ -334,6 +355,7 @@ class FileLayer:
         self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
     ) -> None:
         await self._contents.truncate(file, new, credentials, granted, guard)
+        file.refusals.clear()
         self._files.losses.replaced(file.object, new.size or 0, math.inf)
         self._files.losses.told(file.object)
 
@@ -457,6 +479,7 @@ class FileLayer:
     def abandon(self, handle: Handle) -> None:
         """End a handle that no kernel has had, without reporting anything."""
         handle.file.handles -= 1
+        handle.file.refusals.pop(handle, None)
         self._files.unpin(handle.file)
 
     async def close(self) -> None:

@@ -138,6 +138,8 @@ class OpenFile:
     """Why writes were dropped, until a writer has heard of it."""
     is_loss_new: bool = False
     """Whether no fsync of a directory has told that either."""
+    refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
+    """Handles that are of no use until the file is truncated, and why."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
@@ -225,8 +227,6 @@ class Handle:
     """Whether what the kernel has cached of the contents is still good."""
     rebases: int = 0
     """Those of the file when it was opened."""
-    executes: bool = False
-    """Opened by the kernel, to be run as a program."""
     is_direct: bool = False
     """Whether its writes bypass the kernel's pages."""
     refused: int = 0

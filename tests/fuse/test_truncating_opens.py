@@ -5,20 +5,22 @@ import errno
 import mmap
 import os
 import random
+import statistics
 import struct
+from collections import Counter
 from contextlib import closing
 from types import SimpleNamespace
 
 import pyfuse3
 import pytest
 
-from qunfs.fuse_client.late_truncations import CAPABILITIES
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.contents import ContentStore
 from tests.fuse.conftest import as_user, in_child, refused
 from tests.fuse.namespace import SERVERS, new_core
+from tests.fuse.samples import FIELDS
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 CREATE_RULESET, RESTRICT_SELF, NO_NEW_PRIVS = 444, 446, 38
@@ -109,31 +111,52 @@ def test_a_truncation_that_the_replicas_refuse_fails_the_open(mounter, namespace
     assert (late.path / "f").read_bytes() == b"precious"
 
 
-@pytest.fixture
-async def unmounted(tmp_path):
-    """The handlers, and a file that has bytes."""
-    with closing(ContentStore(tmp_path)) as store:
-        operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
+def test_it_takes_no_round_trip_but_the_truncation_itself(mount, namespace):
+    def calls(flags):
+        before = Counter(namespace.calls())
+        os.close(os.open(mount.path / "f", flags))
+        return (Counter(namespace.calls()) - before).total()
+
+    (mount.path / "f").write_bytes(b"old")
+    extra = [calls(os.O_WRONLY | os.O_TRUNC) - calls(os.O_WRONLY) for _ in range(9)]  # some ask for expired names
+    assert statistics.mode(extra) == 1
+
+
+def test_it_fails_if_the_mount_is_killed_before_the_file_is_empty(mounter, namespace):
+    mount = mounter(namespace)
+    (mount.path / "f").write_bytes(b"old")
+
+    async def kill():
+        mount.process.kill()
+
+    namespace.clients[0].before_update.append(kill)
+    with pytest.raises(OSError, match=r"abort|not connected"):
+        os.open(mount.path / "f", os.O_WRONLY | os.O_TRUNC)
+
+
+@pytest.mark.parametrize(("fault", "code"), [("elsewhere", errno.EREMOTE), ("missing", errno.EIO)])
+async def test_a_writer_that_cannot_be_seen_gets_errors_until_it_has_truncated(tmp_path, fault, code):
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    with closing(ContentStore(tmp_path / "first")) as first, closing(ContentStore(tmp_path / "other")) as other:
+        operations = QunfsOperations(service, first)
         opened, entry = await operations.create(ROOT, b"f", 0o100644, os.O_RDWR, OUTSIDE)
         await operations.write(opened.fh, 0, b"old text")
         await operations.release(opened.fh)
-        yield operations, entry.st_ino
-
-
-@pytest.mark.parametrize("first", [0, 1])
-async def test_callers_that_cannot_be_told_apart_truncate_at_once(unmounted, first):
-    operations, inode = unmounted
-    opens = [await operations.open(inode, os.O_RDWR | os.O_TRUNC, OUTSIDE) for _ in range(2)]
-    await operations.removexattr(inode, CAPABILITIES, OUTSIDE)
-    await operations.write(opens[first].fh, 0, b"new")
-    await operations.flush(opens[first].fh)
-    assert await operations.read(opens[first].fh, 0, 100) == b"new"
-
-
-async def test_nothing_is_written_over_old_bytes_if_the_kernel_has_left_its_last_step_out(unmounted):
-    operations, inode = unmounted
-    opened = await operations.open(inode, os.O_WRONLY | os.O_TRUNC, OUTSIDE)
-    for request in (operations.write(opened.fh, 0, b"new"), operations.flush(opened.fh)):
-        with pytest.raises(pyfuse3.FUSEError) as raised:
-            await request
-        assert raised.value.errno == errno.EIO
+        if fault == "missing":
+            first.discard(entry.st_ino)
+        operations = QunfsOperations(service, first if fault == "missing" else other)
+        opened = await operations.open(entry.st_ino, os.O_RDWR, OUTSIDE)
+        assert not opened.keep_cache
+        for request in (
+            operations.open(entry.st_ino, os.O_RDONLY, OUTSIDE),
+            operations.read(opened.fh, 0, 100),
+            operations.write(opened.fh, 0, b"new"),
+        ):
+            with pytest.raises(pyfuse3.FUSEError) as raised:
+                await request
+            assert raised.value.errno == code
+        size = SimpleNamespace(**dict.fromkeys(FIELDS, False) | {"update_size": True})
+        await operations.setattr(entry.st_ino, pyfuse3.EntryAttributes(), size, None, OUTSIDE)
+        await operations.write(opened.fh, 0, b"new")
+        assert await operations.read(opened.fh, 0, 100) == b"new"
+        await operations.release(opened.fh)
