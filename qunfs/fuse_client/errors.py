@@ -88,7 +88,7 @@ def handler(body: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[
                     return await _again(cast(Any, body), args, refused)
             return await body(*args, **kwargs)
         except Exception as error:
-            raise _fuse_error(body.__name__, error) from None
+            raise fuse_error(body.__name__, error) from None
 
     return guarded
 
@@ -113,12 +113,12 @@ def prompt_handler(body: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
         try:
             return body(*args, **kwargs)
         except Exception as error:
-            raise _fuse_error(body.__name__, error) from None
+            raise fuse_error(body.__name__, error) from None
 
     return guarded
 
 
-def _fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
+def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     """What to raise for an exception that is being handled."""
     if isinstance(error, pyfuse3.FUSEError):
         return error

@@ -12,7 +12,7 @@
 enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
 
 static struct current {
-    uint64_t serial, thread, flags, mapped, owner;
+    uint64_t serial, thread, uid, gid, flags, mapped, owner;
     uint64_t kind, fh, offset, length, pid, waits, target_fh, target_offset;
     uint64_t locks, armed;
 } *current;
@@ -31,6 +31,8 @@ static void note(fuse_req_t req)
 {
     current->serial = (uintptr_t)(current->serial + 1);
     current->thread = fuse_req_ctx(req)->pid;
+    current->uid = fuse_req_ctx(req)->uid;
+    current->gid = fuse_req_ctx(req)->gid;
     fuse_req_interrupt_func(req, on_interrupt, (void *)(uintptr_t)current->serial);
 }
 

@@ -39,6 +39,9 @@ class Current(ctypes.Structure):
     """Counts requests."""
     thread: int
     """Who waits for the request; 0 if nobody does, or somebody outside the mount's pid namespace."""
+    uid: int
+    gid: int
+    """That thread's; 0 if nobody waits."""
     flags: int
     """Of a write, those that the descriptor has now.  Of other requests their flags, mode, whence or type of lock."""
     mapped: int
@@ -91,4 +94,4 @@ def require_installed() -> None:
 
 def forget() -> None:
     """A session has ended.  Handlers that are called without a kernel must not take its last request for theirs."""
-    current.thread = current.flags = current.mapped = current.owner = 0
+    current.thread = current.uid = current.flags = current.mapped = current.owner = 0

@@ -8,7 +8,7 @@ The handlers pass the work on:
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
 * ``lock_requests``, ``range_requests``: what pyfuse3 has no handler for
-* ``qunfs.vfs.layer``: open files and their contents
+* ``descriptors``, ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
@@ -31,14 +31,14 @@ from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.dentries import Dentries
-from qunfs.fuse_client.direct_writes import DirectWrites
+from qunfs.fuse_client.descriptors import Descriptors
 from qunfs.fuse_client.directories import Directories, OpenDirectory
-from qunfs.fuse_client.errors import handler, prompt_handler
+from qunfs.fuse_client.errors import fuse_error, handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.hooks import Kind, current
-from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.interrupts import interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
-from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
+from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
@@ -46,6 +46,7 @@ from qunfs.fuse_client.opening import Opener
 from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.range_requests import RangeRequests
 from qunfs.fuse_client.readdir import DirectoryReader
+from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
@@ -53,7 +54,6 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
-from qunfs.vfs.appending import note_append
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -61,7 +61,7 @@ from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.locking import FileLocks
 from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.open_file import Handle
 from qunfs.vfs.ranges import Ranges
 from qunfs.vfs.replication import Replication
 
@@ -70,7 +70,7 @@ _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 
 
 class QunfsOperations(pyfuse3.Operations):
-    """The request handlers of one mount, and the numbers by which the kernel knows open files and directories."""
+    """The request handlers of one mount."""
 
     supports_dot_lookup = True
     enable_writeback_cache = False  # sizes and times must be known here at every write
@@ -96,8 +96,6 @@ class QunfsOperations(pyfuse3.Operations):
         self._service, self._top, self._revalidate = service, top, revalidate
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
-        self._writers: dict[OpenFile, set[int]] = {}
-        """The numbers of the handles for writing of which no descriptor has been closed yet."""
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
         self.started: Final = trio.Event()
@@ -118,8 +116,11 @@ class QunfsOperations(pyfuse3.Operations):
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
         self._pages = KernelPages(kernel, files, self._layer)
-        self._direct_writes, self._has_only_local_contents = DirectWrites(self._pages.drop_for), replication is None
-        self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles)
+        set_id = SetIdBits(service, files, self._layer, credentials)
+        self._descriptors = Descriptors(
+            self._handles, self._numbers, self._layer, kernel, self._pages, set_id, has_roots=replication is not None
+        )
+        self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles, set_id)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
         self._opener = Opener(self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None)
@@ -191,8 +192,12 @@ class QunfsOperations(pyfuse3.Operations):
 
     async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """The kernel asks for a directory again after each change of its names."""
-        cached = self._cache.fresh(inode) if is_directory(inode) else None
-        return await self._getattr(inode, ctx) if cached is None else self._attributes.entry(*cached)
+        try:
+            if is_directory(inode) and (cached := self._cache.fresh(inode)):
+                return self._attributes.entry(*cached)
+            return await self._getattr(inode, ctx)
+        except Exception as error:
+            raise fuse_error("getattr", error) from None
 
     @retried(opens=False)
     @handler
@@ -228,7 +233,7 @@ class QunfsOperations(pyfuse3.Operations):
             return entry
         if fields.update_mtime:  # or pages that have changed before would move the time when they come
             await self._pages.write_back(file)
-        defers = self._gathering.joins_changes and file in self._writers
+        defers = self._gathering.joins_changes and file in self._descriptors.writers
         with self._gathering.deferring(inode) if defers else nullcontext():
             entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
         return await self._pages.before_answer(entry)
@@ -236,7 +241,11 @@ class QunfsOperations(pyfuse3.Operations):
     # --- names --------------------------------------------------------------------------------------------------------
 
     async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        if self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx), ctx.pid):
+        try:
+            is_absent = self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx), ctx.pid)
+        except Exception as error:
+            raise fuse_error("lookup", error) from None
+        if is_absent:
             raise pyfuse3.FUSEError(errno.ENOENT)
         try:
             return await self._lookup(parent_inode, name, ctx)
@@ -317,23 +326,6 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
-    def _register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> int:
-        """Give a new handle the number by which the kernel will refer to it."""
-        number = next(self._numbers)
-        handle.thread = thread
-        self._handles[number] = handle
-        fills = is_new and self._has_only_local_contents and flags & os.O_ACCMODE == os.O_WRONLY
-        handle.is_direct = (fills or is_direct(handle)) and not flags & os.O_DSYNC  # see _synced
-        if handle.writes:
-            self._writers.setdefault(handle.file, set()).add(number)
-        return number
-
-    def _stop_writing(self, handle: Handle, number: int) -> None:
-        if writers := self._writers.get(handle.file):
-            writers.discard(number)
-            if not writers:
-                del self._writers[handle.file]
-
     @retried(opens=True)
     @handler
     async def create(
@@ -344,7 +336,7 @@ class QunfsOperations(pyfuse3.Operations):
         await self._layer.commit_mapped()
         made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
-        number = self._register(handle, ctx.pid, flags, is_new=True)
+        number = self._descriptors.register(handle, ctx.pid, flags, is_new=True)
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
 
     @retried(opens=True)
@@ -359,68 +351,28 @@ class QunfsOperations(pyfuse3.Operations):
             self._layer.abandon(handle)
             raise
         handle.credentials = caller_of(ctx, credentials)
-        number = self._register(handle, ctx.pid, flags)
+        number = self._descriptors.register(handle, ctx.pid, flags)
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct, keep_cache=handle.keeps_pages)
-
-    # The next three hand on the file layer's coroutine, which saves each request one of their own.
 
     @handler
     def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
-        handle = self._handles[fh]
-        handle.caller, handle.file.is_paged = current.thread, True
-        return (self._layer if handle.file.replicated is None else self._pages).read(handle, off, size)
+        return self._descriptors.read(fh, off, size)
 
     @handler
     def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
-        handle = self._handles[fh]
-        handle.caller = current.thread
-        if handle.file.replicated is None:
-            appends = self._kernel.is_append(handle.file, off, current.flags)
-            if current.mapped:
-                buf = self._direct_writes.brought_up_to_date(handle.file, off, buf)
-            writing = self._layer.write(handle, off, buf, appends=appends)
-            if handle.is_direct and not current.mapped:
-                writing = self._direct_writes.outdating(handle, off, b"" if appends else buf, writing)
-            else:
-                handle.file.is_paged = True
-        else:
-            writing = self._pages.write(handle, off, buf, current.flags, current.thread, mapped=bool(current.mapped))
-        if current.mapped:
-            return self._layer.watch_pages(handle.file, writing)
-        return self._synced(handle, writing) if handle.is_direct and current.flags & os.O_DSYNC else writing
-
-    async def _synced(self, handle: Handle, writing: Coroutine[Any, Any, int]) -> int:
-        """RWF_DSYNC or RWF_SYNC.  Only after a write through its pages does the kernel send an fsync itself."""
-        written = await writing
-        note_append(handle.file, False)
-        with self._kernel.waiting(handle):
-            await self._layer.fsync(handle)
-        return written
+        return self._descriptors.write(fh, off, buf)
 
     @handler
     def flush(self, fh: int) -> Coroutine[Any, Any, None]:
-        handle = self._handles[fh]
-        handle.caller = current.thread
-        self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
-        self._pages.returned(handle.file, current.thread)
-        if self.locks is not None and handle.file.object in self.locks.owners:
-            return self.locks.flush(handle.file.object, current.owner, self._layer.flush(handle))
-        return self._layer.flush(handle)
+        return self._descriptors.flush(fh, self.locks)
 
     @handler
-    async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - the size is sent either way
-        note_append(self._handles[fh].file, False)  # the kernel keeps an fsync apart from writes
-        with interruptible(current.thread, True):
-            await self._layer.fsync(self._handles[fh])
+    def fsync(self, fh: int, datasync: bool) -> Coroutine[Any, Any, None]:  # noqa: ARG002 - the size goes either way
+        return self._descriptors.fsync(fh)
 
     @handler
-    async def release(self, fh: int) -> None:
-        handle = self._handles.pop(fh)
-        self._stop_writing(handle, fh)
-        if self.locks is not None and handle.file.object in self.locks.owners:
-            self.locks.release(handle.file.object, fh)
-        with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
-            await self._layer.release(handle)
+    def release(self, fh: int) -> Coroutine[Any, Any, None]:
+        return self._descriptors.release(fh, self.locks)
 
     # --- directories --------------------------------------------------------------------------------------------------
 
@@ -478,9 +430,12 @@ class QunfsOperations(pyfuse3.Operations):
     # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
 
     async def _other_request(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        if current.kind <= Kind.FLOCK:
+        if current.kind > Kind.FLOCK:
+            return await self._range()
+        try:
             return b"" if self.locks is not None and self.locks.at_once() else await self._lock(ctx, inode)
-        return await self._range()
+        except Exception as error:
+            raise fuse_error("lock", error) from None
 
     @handler
     def _range(self) -> Coroutine[Any, Any, bytes]:

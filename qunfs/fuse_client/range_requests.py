@@ -8,6 +8,7 @@ from typing import Final
 from qunfs.fuse_client.hooks import Kind, current
 from qunfs.fuse_client.interrupts import interruptible
 from qunfs.fuse_client.kernel_pages import KernelPages
+from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.open_file import Handle
@@ -20,8 +21,8 @@ _FUSE_WRITE_OUT: Final = struct.Struct("=I4x")
 class RangeRequests:
     """Of one mount."""
 
-    def __init__(self, ranges: Ranges, pages: KernelPages, handles: Mapping[int, Handle]) -> None:
-        self._ranges, self._pages, self._handles = ranges, pages, handles
+    def __init__(self, ranges: Ranges, pages: KernelPages, handles: Mapping[int, Handle], set_id: SetIdBits) -> None:
+        self._ranges, self._pages, self._handles, self._set_id = ranges, pages, handles, set_id
 
     async def answer(self) -> bytes:
         """Serve the current request."""
@@ -30,11 +31,14 @@ class RangeRequests:
         if current.kind == Kind.LSEEK:
             return _FUSE_LSEEK_OUT.pack(await self._seek(handle, offset, hole=current.flags == os.SEEK_HOLE))
         if current.kind == Kind.FALLOCATE:
-            await self._ranges.allocate(handle, current.flags, offset, length)
+            mode = current.flags
+            await self._set_id.before_change(handle)
+            await self._ranges.allocate(handle, mode, offset, length)
             return b""
-        target = self._handles[current.target_fh]
+        target, target_offset = self._handles[current.target_fh], current.target_offset
         target.caller = current.thread
-        return _FUSE_WRITE_OUT.pack(await self._ranges.copy(handle, offset, target, current.target_offset, length))
+        await self._set_id.before_change(target)
+        return _FUSE_WRITE_OUT.pack(await self._ranges.copy(handle, offset, target, target_offset, length))
 
     async def _seek(self, handle: Handle, offset: int, *, hole: bool) -> int:
         """Before the other two requests the kernel sends what mappings have changed, but not before this one."""

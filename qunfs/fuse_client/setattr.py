@@ -12,6 +12,7 @@ from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owns_by_capability
 from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
 from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.set_id import SET_ID
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
@@ -22,7 +23,6 @@ from qunfs.vfs.open_file import Handle, OpenFile
 
 __getattr__ = attributes_of(__name__)
 
-_SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ATIME_NOW: Final = 1 << 7
 _MTIME_NOW: Final = 1 << 8
 """Among the flags of a request, which hooks.c puts into its unused st_nlink."""
@@ -140,7 +140,7 @@ def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, oth
         return min(max(value, TIME_MIN), TIME_MAX)
 
     mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
-    if others is not None and mode is not None and mode == others.mode & ~(_SET_ID & ~mode):
+    if others is not None and mode is not None and mode == others.mode & ~(SET_ID & ~mode):
         mode = None
     return sattr3(
         mode=mode,

@@ -3,7 +3,10 @@
 import errno
 import logging
 import os
+import random
 import stat
+from contextlib import closing
+from types import SimpleNamespace
 
 import pyfuse3
 import pytest
@@ -11,11 +14,16 @@ import trio
 
 from qunfs.fuse_client.attributes import entry_attributes
 from qunfs.fuse_client.errors import errno_of, handler
+from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.attribute_cache import RELATIME_NS, AttributeCache, relatime_due
+from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.name_cache import ABSENT, NameCache
+from tests.fuse.namespace import SERVERS, new_core
 
 FILE = fattr3(ftype3.NF3REG, 0o640, 1, 10, 20, 1000, 1000, (0, 0), 0, 77, 1, 2, 3)
 
@@ -44,6 +52,17 @@ async def test_a_handler_raises_nothing_but_errno(raised, number, caplog):
     assert caught.value.errno == number
     bug = isinstance(raised, (KeyError, LocalError, ExceptionGroup))
     assert any(record.exc_info for record in caplog.records if record.levelno == logging.ERROR) == bug
+
+
+@pytest.mark.parametrize(("request_", "arguments"), [("getattr", [ROOT]), ("lookup", [ROOT, b"f"])])
+async def test_nor_does_a_short_cut(tmp_path, monkeypatch, request_, arguments):
+    with closing(ContentStore(tmp_path)) as store:
+        operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
+        monkeypatch.setattr(AttributeCache, "fresh", None)
+        monkeypatch.setattr(NameCache, "hint", None)
+        with pytest.raises(pyfuse3.FUSEError) as caught:
+            await getattr(operations, request_)(*arguments, SimpleNamespace(uid=0, gid=0, pid=0))
+    assert caught.value.errno == errno.EIO
 
 
 async def test_cancellation_passes_a_handler():

@@ -8,6 +8,8 @@ import stat
 import subprocess
 import time
 
+import pytest
+
 from qunfs.fuse_client.credentials import CredentialCache
 from tests.fuse.conftest import as_user, in_child, refused
 
@@ -98,6 +100,42 @@ def test_writing_clears_set_id_bits_at_once(m):
         os.close(fd)
 
     as_user(ALICE, write)
+    assert stat.S_IMODE((m / "f").stat().st_mode) == 0o777
+
+
+CHANGES = {
+    "write": lambda fd, _: os.write(fd, b"P"),
+    "fallocate": lambda fd, _: os.posix_fallocate(fd, 0, 100),
+    "copy": lambda fd, source: os.copy_file_range(source, fd, 4, 0),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("access", [os.O_WRONLY, os.O_RDWR], ids=["direct", "paged"])
+def test_set_id_bits_go_by_who_writes_and_not_by_who_has_opened(m, access, change):
+    (m / "source").write_bytes(b"data")
+    with open(m / "source", "rb") as source, open(os.open(m / "f", os.O_CREAT | access), "wb", 0) as file:
+        os.fchmod(file.fileno(), 0o6755)
+        file.write(b"of root")
+        assert stat.S_IMODE(os.fstat(file.fileno()).st_mode) == 0o6755
+        as_user(ALICE, lambda: CHANGES[change](file.fileno(), source.fileno()))
+        assert stat.S_IMODE(os.fstat(file.fileno()).st_mode) == 0o755
+    assert stat.S_IMODE((m / "f").stat().st_mode) == 0o755
+
+
+def test_a_later_write_of_root_does_not_bring_set_id_bits_back(m):
+    (m / "f").touch()
+    os.chmod(m / "f", 0o6777)
+
+    def write():
+        os.seteuid(ALICE)
+        with open(m / "f", "r+b", 0) as hers:
+            hers.write(b"hers")
+            os.seteuid(0)
+            with open(m / "f", "r+b", 0) as roots:
+                roots.write(b"H")
+
+    in_child(write)
     assert stat.S_IMODE((m / "f").stat().st_mode) == 0o777
 
 
