@@ -157,7 +157,7 @@ class Capabilities:
             attributes = await self._attributes(arguments[0])
             return [] if attributes is None else [(attributes, _to_set(arguments[2], status))]
         if request == "open":
-            return await self._by_mode(arguments[0], _to_open(arguments[1]), caller)
+            return await self._by_mode(arguments[0], needed_to_open(arguments[1]), caller)
         if request == "link":
             return await self._by_mode(arguments[1], WRITE | SEARCH, caller)
         needs = []
@@ -189,7 +189,8 @@ class Capabilities:
         return needs if caller.uid in (around.uid, there.uid) else [*needs, (there, Capability.FOWNER)]
 
 
-def _to_open(flags: int) -> int:
+def needed_to_open(flags: int) -> int:
+    """What a file's mode must grant."""
     wanted = {os.O_RDONLY: READ, os.O_WRONLY: WRITE}.get(flags & os.O_ACCMODE, READ | WRITE)
     return wanted | WRITE if flags & os.O_TRUNC else wanted
 

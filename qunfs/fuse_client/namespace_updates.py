@@ -67,6 +67,20 @@ class NamespaceUpdates:
             made = self._created(parent_inode, name, result, asked)
         return made, asked
 
+    async def create_or_find(
+        self, parent_inode: int, name: bytes, mode: int, credentials: Credentials, owner: int | None
+    ) -> tuple[fattr3, float, bool]:
+        """The same when the kernel is not going to look again, and whether the file is new."""
+        asked = self._cache.now()
+        attributes = sattr3(mode=stat.S_IMODE(mode), uid=owner)
+        with self._caches.changing((parent_inode, name)):
+            result = await self._service.create(credentials, parent_inode, name, createmode3.UNCHECKED, attributes)
+            if result.status == nfsstat3.NFS3ERR_EXIST:  # and is no regular file
+                raise pyfuse3.FUSEError(errno.ESTALE)
+            found = self._created(parent_inode, name, result, asked)
+        before, after = result.dir_wcc
+        return found, asked, before is not None and after is not None and before.ctime != after.ctime
+
     async def mknod(
         self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:

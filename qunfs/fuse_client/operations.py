@@ -28,7 +28,7 @@ import trio
 
 from qunfs.fuse_client import lock_requests
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
-from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, owner_of_new
+from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, needed_to_open, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.descriptors import Descriptors
@@ -51,9 +51,10 @@ from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.permissions import granted
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -332,12 +333,36 @@ class QunfsOperations(pyfuse3.Operations):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
+        is_last = not flags & os.O_EXCL and self.paths.walks_again(ctx.pid)
         await self.paths.require(credentials, ctx.pid, parent_inode)
         await self._layer.commit_mapped()
-        made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner_of_new(ctx))
+        owner = owner_of_new(ctx)
+        if is_last:
+            made, asked, is_new = await self._namespace.create_or_find(parent_inode, name, mode, credentials, owner)
+            if not is_new:
+                return await self._open_instead(parent_inode, name, made, asked, flags, ctx)
+        else:
+            made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner)
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         number = self._descriptors.register(handle, ctx.pid, flags, is_new=True)
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
+
+    async def _open_instead(
+        self, parent_inode: int, name: bytes, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
+    ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
+        """Another mount was faster.  The kernel takes the file for new, so it checks no mode and truncates nothing."""
+        needed = needed_to_open(flags)
+        if found.size or granted(found.mode, found.uid, found.gid, self._credentials.of(ctx)) & needed != needed:
+            raise pyfuse3.FUSEError(errno.ESTALE)
+        self.paths.refused(ctx.pid, parent_inode, opens=True)
+        self.paths.arrived(ctx.pid, parent_inode, name, found.fileid)
+        opened = await self.open(found.fileid, flags & ~os.O_TRUNC, ctx)
+        entry = self._attributes.entry(found, asked)
+        if entry.st_size and flags & os.O_TRUNC:
+            await self.release(opened.fh)
+            raise pyfuse3.FUSEError(errno.ESTALE)
+        entry.entry_timeout = 0
+        return opened, entry
 
     @retried(opens=True)
     @handler

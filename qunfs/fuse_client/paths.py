@@ -22,14 +22,16 @@ import pyfuse3
 import trio
 
 from qunfs.base.recent import remember
+from qunfs.fuse_client.errors import handler
 from qunfs.fuse_client.interrupts import interruptible, requester
 from qunfs.fuse_client.places import SLACK_S, Place, Places
-from qunfs.fuse_client.purposes import call_of, is_opening
+from qunfs.fuse_client.purposes import Purpose, call_of, is_opening, purpose_of
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import LOOKUP3res, nfsstat3
-from qunfs.objects.ids import ROOT, is_directory
+from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
+from qunfs.objects.ids import ROOT, is_directory, is_file
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import GONE
 from qunfs.vfs.files import Files
 from qunfs.vfs.moving import BELIEF_S
 from qunfs.vfs.open_file import SUPERUSER
@@ -57,6 +59,8 @@ class _Retry:
     """If it comes to one of these, it is not by a name that is known to be wrong."""
     by: dict[int, Place | None] = field(default_factory=dict)
     """The name by which it has come to each object."""
+    found: fattr3 | None = None
+    """What its last LOOKUP has found."""
 
     def may_have_used(self, place: Place) -> bool:
         return not place.is_wrong and self.by.get(place.object, place) is place
@@ -79,7 +83,8 @@ class Paths:
         retry = _Retry(self._now() + SLACK_S, call_of(thread), objects[0] if opens and thread else None, reached)
         remember(self._retries, thread, retry, THREADS_MAX)
 
-    def _retry(self, thread: int) -> _Retry | None:
+    def retry_of(self, thread: int) -> _Retry | None:
+        """The second attempt that a thread is in, if any."""
         retry = self._retries.get(thread)
         if retry is None:
             return None
@@ -90,8 +95,8 @@ class Paths:
         return retry
 
     def walks_again(self, thread: int) -> bool:
-        """Whether a LOOKUP belongs to a second attempt, which must not be answered from a cache."""
-        return self._retry(thread) is not None
+        """Whether a request belongs to a second attempt, whose LOOKUP must not be answered from a cache."""
+        return self.retry_of(thread) is not None
 
     def arrived(self, thread: int, directory: int, name: bytes, obj: int) -> None:
         """A LOOKUP of a second attempt has found an object.
@@ -101,16 +106,38 @@ class Paths:
         """
         if place := self._places.find(directory, name, obj):
             place.is_cached = False
-        if thread and (retry := self._retry(thread)):
+        if thread and (retry := self.retry_of(thread)):
             retry.reached.add(obj)
             retry.by[obj] = place
-            if retry.opens is not None:
-                retry.opens = obj
+            if retry.opens is not None or purpose_of(thread) is Purpose.OPENS:
+                held = self._files.cache.newest(obj)
+                retry.opens, retry.found = obj, held[0] if held else None
 
     def missed(self, thread: int) -> None:
         """It has failed, and that may have been the end."""
-        if retry := self._retry(thread):
+        if retry := self.retry_of(thread):
             retry.opens = None
+
+    @handler
+    async def outlives(self, retry: _Retry, obj: int, ctx: pyfuse3.RequestContext) -> bool:
+        """A second attempt has got ESTALE: whether it opens an empty file that was removed since its LOOKUP.
+
+        That is then kept like any removed file, as if the open had come a moment earlier.  Lock files come and go so.
+        """
+        found, files = retry.found, self._files
+        if found is None or retry.opens != obj or not is_file(obj):
+            return False
+        if (await self._service.getattr(Credentials(ctx.uid, ctx.gid), obj)).status not in GONE:
+            return False
+        file = files.find(obj)
+        if file is not None and file.handles:
+            files.hold(obj, file.known)
+        elif (found if file is None else file.known).size:
+            return False
+        else:
+            files.hold(obj, found._replace(store=b""))
+        self._retries[ctx.pid] = retry
+        return True
 
     # --- what is in doubt ---------------------------------------------------------------------------------------------
 
@@ -130,7 +157,7 @@ class Paths:
         """
         if not self._checks:
             return []
-        places, retry = self._places.above(objects), self._retry(thread)
+        places, retry = self._places.above(objects), self.retry_of(thread)
         if retry is not None and retry.reached.issuperset(objects):
             places = [place for place in places if retry.may_have_used(place)]
         else:
@@ -156,13 +183,13 @@ class Paths:
         """The same for an object that is about to be used by its name."""
         if not self._checks:
             return []
-        doubts, retry = self.doubts(thread, obj), self._retry(thread)
+        doubts, retry = self.doubts(thread, obj), self.retry_of(thread)
         own = [place for place in self._own_doubts(obj) if place not in doubts]
         return doubts + [place for place in own if retry is None or retry.may_have_used(place)]
 
     def doubts_to_open(self, thread: int, obj: int, looked_up: float | None) -> list[Place]:
         """The same for an open; ``looked_up``: when it has asked for the object's last name itself, if it has."""
-        retry, places = self._retry(thread), self._places.of(obj)
+        retry, places = self.retry_of(thread), self._places.of(obj)
         if retry is not None and retry.opens == obj:
             doubts = []
         elif looked_up is not None and places:
@@ -274,16 +301,20 @@ async def together(*jobs: Job) -> None:
 def retried(*, opens: bool) -> Callable[[Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]]:
     """For handlers of an inode and a context that a walk may call: any ESTALE uses up the kernel's second attempt."""
 
-    def decorate(handler: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-        @functools.wraps(handler)
+    def decorate(body: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        @functools.wraps(body)
         async def noting(*args: P.args, **kwargs: P.kwargs) -> T:
+            operations, inode, *_, context = cast(Any, args)
+            retry = operations.paths.retry_of(context.pid)
             try:
-                return await handler(*args, **kwargs)
+                return await body(*args, **kwargs)
             except pyfuse3.FUSEError as error:
-                if error.errno == errno.ESTALE:
-                    operations, inode, *_, context = cast(Any, args)
+                if error.errno != errno.ESTALE:
+                    raise
+                if retry is None or not await operations.paths.outlives(retry, inode, context):
                     operations.paths.refused(context.pid, inode, opens=opens)
-                raise
+                    raise
+            return await body(*args, **kwargs)
 
         return noting
 

@@ -1,6 +1,5 @@
 """Programs that the tests run on mounts: ``python holder.py WHAT PATH [COUNT]``.  They import nothing of qunfs."""
 
-import errno
 import fcntl
 import os
 import sqlite3
@@ -16,22 +15,11 @@ def count(path, times, how):
         take(fd, fcntl.LOCK_UN)
 
 
-def _opened(name):
-    """The kernel gives up with ESTALE if other mounts remove or make the file twice during one open."""
-    for _ in range(9):
-        try:
-            return open(name, "a")
-        except OSError as error:
-            if error.errno != errno.ESTALE:
-                raise
-    return open(name, "a")
-
-
 def count_by_name(path, times):
     """The same under a lock file that its holder removes."""
     fd, name, left = os.open(path, os.O_RDWR), f"{path}.lock", int(times)
     while left:
-        with _opened(name) as lock:
+        with open(name, "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             try:
                 is_current = os.path.samestat(os.fstat(lock.fileno()), os.stat(name))
