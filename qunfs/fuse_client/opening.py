@@ -8,7 +8,7 @@ import pyfuse3
 
 from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.paths import Paths
-from qunfs.fuse_client.purposes import may_truncate
+from qunfs.fuse_client.purposes import has_o_trunc
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import Files
@@ -29,18 +29,18 @@ class Opener:
     async def open(self, inode: int, flags: int, who: Credentials, thread: int) -> Handle:
         """The kernel keeps O_TRUNC to itself, and sends a SETATTR next."""
         writes = flags & os.O_ACCMODE != os.O_RDONLY
-        truncates = partial(may_truncate, thread, writes)
+        truncates = partial(has_o_trunc, thread, writes)
         looked_up = self._last_lookup.of_open(inode, thread, writes=writes)
         doubts = self._paths.doubts_to_open(thread, inode, looked_up)
         if not doubts:
             has_attributes = looked_up is not None or self._last_lookup.was_just_now(inode, thread)
-            return await self._layer.open(inode, flags, who, has_attributes, may_truncate=truncates)
+            return await self._layer.open(inode, flags, who, has_attributes, truncates=truncates)
         with self._files.using(inode) as file:
             if not self._has_roots and any(place.object == inode for place in doubts):
                 _require(await self._paths.hold(doubts, who, bring=inode))
             else:
                 _require(await self._paths.hold(doubts, who, partial(self._layer.fetch, file, who)))
-            return await self._layer.open(inode, flags, who, fetched=True, may_truncate=truncates)
+            return await self._layer.open(inode, flags, who, fetched=True, truncates=truncates)
 
     async def opendir(self, inode: int, who: Credentials, thread: int) -> None:
         looked_up = self._last_lookup.of_open(inode, thread, writes=False)

@@ -80,10 +80,12 @@ def is_opening(thread: int) -> bool:
     return _awaited_call(thread)[0] in _OPENS
 
 
-def may_truncate(thread: int, writes: bool) -> bool:
-    """Whether the open in which a thread waits has O_TRUNC; if that cannot be seen, any that writes may."""
+def has_o_trunc(thread: int, writes: bool) -> bool | None:
+    """Of the open in which a thread waits; None if that cannot be seen, and it writes."""
     call = _awaited_call(thread)
-    return bool(int(call[_FLAGS_AT], 16) & os.O_TRUNC) if _PURPOSES.get(call[0]) is Purpose.OPENS else writes
+    if _PURPOSES.get(call[0]) is Purpose.OPENS:
+        return bool(int(call[_FLAGS_AT], 16) & os.O_TRUNC)
+    return None if writes else False
 
 
 def is_of_new_name(thread: int) -> bool | None:

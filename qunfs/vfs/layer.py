@@ -120,13 +120,13 @@ class FileLayer:
         permit: Callable[[fattr3], None] | None = None,
         *,
         fetched: bool = False,
-        may_truncate: Callable[[], bool] = bool,
+        truncates: Callable[[], bool | None] = bool,
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
         ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
         ``fetched``: the caller uses the file, and has done what :meth:`fetch` does.
-        ``may_truncate``: whether that may follow; contents that cannot be used then fail only reads and writes.
+        ``truncates``: whether that follows; None if it may, and then bad contents fail only reads and writes.
         ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
         """
         writing = flags & os.O_ACCMODE != os.O_RDONLY
@@ -147,7 +147,7 @@ class FileLayer:
                 await self.truncate(file, sattr3(size=0), credentials)
             elif writing and not self._files.is_here(file.known):
                 await self._take_over_if_empty(file, credentials)
-            refusal = await self._find_contents(file, flags, may_truncate)
+            refusal = await self._find_contents(file, flags, truncates)
             handle = _handle(file, credentials, flags, self._gathering.refused)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
@@ -168,17 +168,19 @@ class FileLayer:
         ):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
-    async def _find_contents(self, file: OpenFile, flags: int, may_truncate: Callable[[], bool]) -> nfsstat3 | None:
-        """Raise why they cannot be used, or return it if a truncation may mend that."""
-        if not self._files.is_here(file.known) and file.known.size and may_truncate():
+    async def _find_contents(self, file: OpenFile, flags: int, truncates: Callable[[], bool | None]) -> nfsstat3 | None:
+        """Raise why they cannot be used, or return it if a truncation may follow.  Before a sure one, do not look."""
+        if file.known.size and not self._files.is_here(file.known) and truncates() is not False:
             return nfsstat3.NFS3ERR_REMOTE
+        if file.known.size and flags & os.O_ACCMODE and not (file.local.loaded or is_replicated(file)) and truncates():
+            return nfsstat3.NFS3ERR_IO
         self._files.require_here(file)
         try:
             if not file.local.loaded or file.local.mending:
                 await self._load(file, flags)
             self._contents.opened(file)
         except StatusError as error:
-            if error.status is nfsstat3.NFS3ERR_STALE or not may_truncate():
+            if error.status is nfsstat3.NFS3ERR_STALE or truncates() is False:
                 raise
             return error.status
         return None
