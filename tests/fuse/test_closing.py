@@ -34,7 +34,7 @@ class StagedClient:
         async with self.gate:
             return self._actor.end(ticket).result
 
-    async def flush(self):
+    async def flush(self, _through=None):
         self._actor.flush()
 
 
