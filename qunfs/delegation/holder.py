@@ -1,62 +1,40 @@
-"""The client of a mount: which operations it answers itself, and which go to the replicas (file-layer.md).
+"""The client of a mount: what goes to the replicas and when, and its leases (file-layer.md).
 
-A query is answered from the copies while the lease is valid.  An update is either *gathered* (run on the copies,
-journalled, acknowledged and sent later) or sent at once; then the replicas' report brings the copies up to date.
-Whatever goes to the replicas waits for the gathered updates that it could overtake.
+What the copies cannot answer or gather (stand_in.py) is sent at once; the replicas' report then brings the copies up to
+date.  Whatever goes to the replicas waits for the gathered updates that it could overtake.
 """
 
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from enum import Enum
 from typing import Final
 
-from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.commits import oldest_stamp
-from qunfs.delegation.conflicts import SETATTR, guarded, named_by, status_of, written_by
+from qunfs.delegation.conflicts import named_by, status_of
 from qunfs.delegation.copies import split_report
-from qunfs.delegation.folding import folded
-from qunfs.delegation.sender import Sender
-from qunfs.delegation.tenure import Tenure
+from qunfs.delegation.stand_in import BACKLOG_MAX as BACKLOG_MAX
+from qunfs.delegation.stand_in import Mode as Mode
+from qunfs.delegation.stand_in import StandIn
 from qunfs.objects.codes import nfsstat3
-from qunfs.objects.contents import COMMIT, FRESH_NS, PUSH
+from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
-from qunfs.objects.locks import LOCK
-from qunfs.objects.naming import CREATE
-from qunfs.objects.permissions import READ, SEARCH, allows
-from qunfs.objects.receipts import ONCE
-from qunfs.objects.revocations import GUARDED
-from qunfs.objects.state import ATTRIBUTES_ROW, ROOT_ROW, entry_key, unpack_attributes
-from qunfs.protocol.client.context import ids_and_types
-from qunfs.protocol.client.group import BYTES_MAX, as_member
+from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
-from qunfs.protocol.client.state_machine import BUFFERS, Client, Completion, Output
+from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Operation, Registry
-from qunfs.protocol.model.packing import new_tuple
+from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.protocol.replica.execution import Execution, run_method, run_query
-from qunfs.protocol.store.interface import Overlay
+from qunfs.protocol.replica.execution import Execution
 
-BACKLOG_MAX: Final = 512
-"""Gathered updates.  They must reach the replicas well within a lease's time after a recall."""
 TAKE_AFTER: Final = 8
 """Updates of an existing object after which the mount asks for it; again after twice as many, and so on."""
 _COUNTED_MAX: Final = 4096
 _MADE_MAX: Final = 16
-
-
-class Mode(Enum):
-    """What a mount makes of delegations."""
-
-    NONE = "none"
-    WRITE_THROUGH = "write through"
-    ASYNC = "async"
 
 
 class _Request:
@@ -75,7 +53,7 @@ class _Request:
         """For queries of copies that are no longer trusted: the place of the call, and what the copy says."""
 
 
-class Holder(Client):
+class Holder(StandIn):
     """A client that works like any other until :meth:`delegate` is called."""
 
     def __init__(
@@ -89,12 +67,6 @@ class Holder(Client):
         objects_kept: int = OBJECTS_KEPT,
     ) -> None:
         super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
-        self._mode = Mode.NONE
-        self.tenure = Tenure(self._context, b"")
-        self.backlog = Backlog()
-        self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
-        self.deferred: Final[list[int]] = []
-        """Objects whose own updates are gathered even in WRITE_THROUGH mode."""
         self.fresh_ns = FRESH_NS
         """For how long after its blocks were stored a gathered commit may be sent."""
         self.on_awaited: Callable[[], None] | None = None
@@ -103,8 +75,6 @@ class Holder(Client):
         """Of a file; such a one gets no new name."""
         self._held_back: list[_Request] = []
         self._sent: dict[int, _Request] = {}
-        self._busy: dict[int, int] = {}
-        """By object, the updates among these requests: its copy may be behind the replicas."""
         self._own: dict[int, Callable[[Completion], None]] = {}
         """By ticket, what follows an operation that no caller has asked for."""
         self._holding = self._returning = 0
@@ -116,11 +86,6 @@ class Holder(Client):
         """Those that have been changed since, and by whom."""
         self._afterwards: deque[tuple[int, int, Callable[[], None]]] = deque()
         self._answered: list[Completion] = []
-
-    def delegate(self, mode: Mode, tag: bytes, backlog: Backlog, session: bytes, tell: Callable[[str], None]) -> None:
-        """Begin, once.  ``tag`` is the same at each start of a mount, and ``session``, for chains, is never."""
-        self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
-        self.sender = Sender(backlog, session, self._quorums.n, tell)
 
     # ---- the driver's side
 
@@ -135,53 +100,6 @@ class Holder(Client):
     def submit_update(self, call: Call, now: float) -> int:
         answer = self.gather_here(call, now)
         return self._write_through(call.under(self.tenure.lease)) if answer is None else self._answer(answer)
-
-    def answer_here(self, calls: Sequence[Call], now: float) -> list[Answer] | None:
-        """What the copies answer, without ``followed``; None unless they know all.  It leaves nothing to send."""
-        self._now = now
-        answers = self._from_copies(calls)
-        if answers is not None:
-            self.counters["queries answered here"] += len(answers)
-            self.tenure.used = now
-        return answers
-
-    def gather_here(
-        self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None, appended: bytes = b""
-    ) -> bytes | None:
-        """The answer of an update that is gathered, or that the copies refuse; else None.  See :meth:`chain_due`.
-
-        A commit is gathered only with its new ``blocks``, which the caller then sees to (commits.py).
-        """
-        self._now = now
-        answer = self._gather(call, blocks, appended) if self._may_gather(call) else None
-        if answer is not None:
-            self.tenure.used = now
-        return answer
-
-    def lacks(self, directory: int, name: bytes, credentials: Credentials, now: float) -> bool:
-        """Whether :meth:`answer_here` would give NOENT for the LOOKUP of a name that an entry could have."""
-        copies = self.tenure.copies
-        if not copies.has(directory) or copies.row(directory, entry_key(name)) is not None:
-            return False
-        return self._attributes_here(directory, credentials, SEARCH, now) is not None
-
-    def contents_here(self, obj: int, credentials: Credentials, now: float) -> tuple[bytes, bytes] | None:
-        """The attribute row and the root that :meth:`answer_here` would give to a reader; else None."""
-        row = self._attributes_here(obj, credentials, READ, now)
-        return None if row is None else (row, self.tenure.copies.row(obj, ROOT_ROW) or b"")
-
-    def _attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
-        """Of a copy that may answer a query which needs this permission."""
-        if not self.tenure.copies.is_trusted(obj, now) or not self.tenure.is_valid(now, self.wall_ns):
-            return None
-        if self._is_busy(obj) or credentials not in self._admitted:
-            return None
-        row = self.tenure.copies.row(obj, ATTRIBUTES_ROW)
-        if row is None or not allows(unpack_attributes(row), credentials, access):
-            return None
-        self.counters["queries answered here"] += 1
-        self.tenure.used = now
-        return row
 
     def chain_due(self) -> float | None:
         """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
@@ -253,93 +171,10 @@ class Holder(Client):
             began.remove(holding.began)
         return began + [request.began for request in self._held_back if request.began <= since]
 
-    # ---- answering here
-
     def _answer(self, result: object) -> int:
         ticket = self._new_ticket()
         self._answered.append(Completion(ticket, result, None))
         return ticket
-
-    def _knows(self, call: Call) -> bool:
-        """Whether the copies can stand in for the replicas."""
-        if not self.tenure.is_valid(self._now, self.wall_ns) or not self._is_admitted(call):
-            return False
-        for obj, _ in call.objects:
-            if self._is_busy(obj) or not (obj in call.fresh or self.tenure.copies.is_trusted(obj, self._now)):
-                return False
-        return True
-
-    def _is_busy(self, obj: int) -> bool:
-        return obj in self._busy
-
-    def _from_copies(self, calls: Sequence[Call]) -> list[Answer] | None:
-        answers: list[Answer] = []
-        for call in calls:
-            run = self._query_copy(call) if self._knows(call) else None
-            if run is None:
-                return None
-            answers.append(new_tuple(Answer, (run.answer, None)))
-        return answers
-
-    def _query_copy(self, call: Call) -> Execution | None:
-        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
-        ids, types = ids_and_types(call)
-        if method is None or _needs_receipts(call):
-            return None
-        if len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
-            return None
-        operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials)
-        run = run_query(method, operation, copies.views(ids))
-        return run if run.code is Code.OK or run.code is Code.FAILED else None
-
-    def _may_gather(self, call: Call) -> bool:
-        if self._mode is not Mode.ASYNC and call.home not in self.deferred:
-            return False
-        has_room = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
-        return has_room and not call.everyone and self._knows(call)
-
-    def is_full(self) -> bool:
-        """Whether the backlog takes no more before a chain has ended."""
-        return len(self.backlog.entries) >= BACKLOG_MAX or not self.sender.has_time(self.tenure.opening_s)
-
-    def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
-        """The answer of an update on the copies; None if it has to go to the replicas after all."""
-        copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
-        member = as_member(call, self.wall_ns, self.tenure.lease)
-        if method is None or _needs_receipts(call):
-            return None
-        if _has_no_guard(call) or (blocks is None and _names_blocks(call)):
-            return None
-        views = copies.views(member.objects)
-        row = views[call.home].get(ATTRIBUTES_ROW) if call.method in (SETATTR, COMMIT, CREATE) else None
-        run = run_method(method, member, views)
-        if run.code is Code.FAILED:
-            return run.answer
-        entry = Entry(member, call.fresh, run.answer, self._now)
-        entry.before = None if call.method == COMMIT else row
-        if row is not None and run.code is Code.OK and call.method != CREATE:
-            seen = unpack_attributes(row)
-            entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
-        if blocks is not None:
-            entry.carry(blocks, appended)
-        if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, views[call.home]):
-            return None
-        for obj, view in views.items():
-            copies.change(obj, view.writes, self._now)
-        self.counters["updates gathered"] += 1
-        return run.answer
-
-    def _keep(self, entry: Entry, view: Overlay) -> bool:
-        """Put an update into the backlog, if it can be as one with the last; whether the journal has it."""
-        last, after, both = self.backlog.last_unsent(), view.get(ATTRIBUTES_ROW), None
-        if last is not None and after is not None and entry.member.method == SETATTR:
-            both = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
-        if both is None:
-            return self.backlog.add(entry, self._quorums.n)
-        if not self.backlog.fold(both):
-            return False
-        self.counters["updates folded"] += 1
-        return True
 
     # ---- asking the replicas
 
@@ -568,29 +403,6 @@ class Holder(Client):
         if call.method == TAKE or self._names_a_loss(call):
             return None
         return self.gather_here(call, self._now)
-
-
-def _needs_receipts(call: Call) -> bool:
-    """Copies have none, and no claims either."""
-    return call.method.startswith(ONCE) or call.method.startswith(LOCK)
-
-
-def _names_blocks(call: Call) -> bool:
-    """Sent from a journal days later without its blocks, it could name some that are gone."""
-    return call.method == COMMIT or call.method == PUSH
-
-
-def _may_wait(entry: Entry, call: Call) -> bool:
-    """Whether it fits into a chain, with a guard that keeps it from outliving the locks of its user."""
-    if call.only_if is not None and not call.only_if():
-        return False
-    entry.guard = b"" if call.guard is None else call.guard()
-    return (not entry.guard or call.method in GUARDED) and len(entry.sent.wire) <= BYTES_MAX
-
-
-def _has_no_guard(call: Call) -> bool:
-    """Sent late, it could undo what others have set since."""
-    return call.method == "attr.setxattr" or call.method == "attr.removexattr" or call.method == "attr.note"
 
 
 def _without_followed(completion: Completion) -> Completion:

@@ -1,6 +1,6 @@
 """Broken rules of gathering, by their numbers."""
 
-from qunfs.delegation import conflicts, holder, sender
+from qunfs.delegation import conflicts, holder, sender, stand_in
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
 from qunfs.delegation.sender import Sender
@@ -37,7 +37,7 @@ def chains_only_on_demand() -> None:
 @mutant("2: at most 512", WHERE, f"{TESTS}::test_the_backlog_is_bounded")
 def gathering_unbounded() -> None:
     """Any number of updates are outstanding."""
-    holder.BACKLOG_MAX = 1 << 30
+    stand_in.BACKLOG_MAX = 1 << 30
 
 
 @mutant(

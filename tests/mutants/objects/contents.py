@@ -2,7 +2,7 @@
 
 from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
-from qunfs.delegation import holder
+from qunfs.delegation import stand_in
 from qunfs.objects import contents, naming, notes, rename
 from qunfs.vfs import pauses
 from tests.mutants.mutant import mutant
@@ -43,7 +43,7 @@ def late_roots_are_taken() -> None:
 )
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""
-    returns(holder._names_blocks, False)
+    returns(stand_in._names_blocks, False)
 
 
 @mutant("only readers get the root", WHERE, f"{TESTS}::test_only_readers_get_the_root")
