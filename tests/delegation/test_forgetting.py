@@ -7,7 +7,7 @@ import msgpack
 import pytest
 
 from qunfs.delegation.holder import Mode
-from qunfs.fuse_client.errors import _fuse_error
+from qunfs.fuse_client.errors import fuse_error
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.statuses import status_of
 from qunfs.objects import REGISTRY
@@ -145,7 +145,7 @@ def test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_ho
 
 def test_programs_are_not_invited_to_repeat_it():
     error = OutcomeUnknown("no one knows")
-    assert (_fuse_error("mkdir", error).errno, status_of(error)) == (errno.EIO, nfsstat3.NFS3ERR_IO)
+    assert (fuse_error("mkdir", error).errno, status_of(error)) == (errno.EIO, nfsstat3.NFS3ERR_IO)
 
 
 def _killed_while_sending(stage, arrives):
