@@ -34,6 +34,8 @@ SWEEP_S: Final = 10.0
 NOTIFY_AGAIN_S: Final = 2.0
 RECLAIM_S: Final = 1.0
 """How long a client takes to begin to reclaim, at most."""
+UNREACHABLE_S: Final = 2.0
+"""A client of which neither lockd nor rpc.statd has answered by then is taken for one without locks."""
 _TICK_S: Final = 1.0
 _MET_KEPT: Final = 16_384
 
@@ -202,21 +204,32 @@ class LockManager:
         has_missed_it = visit is not None and address in self._unaware and visit.has_been_asked.is_set()
         if visit is None or has_missed_it or arrival.connected_at > visit.last_at + RECENT_S:
             self._met.put(address, visit := _Visit(arrival.connected_at))
-            self._later.send_nowait(partial(self._ask_for_locks, address, visit.has_been_asked))
+            self._later.send_nowait(partial(self._ask_for_locks, address, visit))
         visit.last_at = max(visit.last_at, arrival.at)
         if not visit.has_been_asked.is_set():
             await visit.has_been_asked.wait()
 
-    async def _ask_for_locks(self, address: Address, met: trio.Event) -> None:
+    async def _ask_for_locks(self, address: Address, visit: _Visit) -> None:
         self._monitored.renew_state()
         self._write(self._monitored.hosts)
-        with trio.move_on_after(2 * RECLAIM_S):
-            if await self._call(address, partial(self._callbacks.restarted, address, self.state, must_hear=False)):
-                self._unaware.discard(address)
-                await trio.sleep(RECLAIM_S)
-            elif await self._call(address, partial(self._callbacks.runs_lockd, address)):
+        notify, is_told = partial(self._callbacks.restarted, address, self.state, must_hear=False), False
+
+        async def look_for_lockd() -> None:
+            if await self._call(address, partial(self._callbacks.runs_lockd, address)):
                 self._unaware.add(address)
-        met.set()
+                nursery.cancel_scope.deadline = math.inf  # its rpc.statd may be slow
+
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + UNREACHABLE_S
+            nursery.start_soon(look_for_lockd)
+            if await self._call(address, notify):
+                is_told = True
+                nursery.cancel_scope.cancel()
+        if is_told:
+            self._unaware.discard(address)
+            visit.last_at = max(visit.last_at, trio.current_time())  # or a call that is late by now would ask again
+            await trio.sleep(RECLAIM_S)
+        visit.has_been_asked.set()
 
     def rebooted(self, peer: Peer, name: bytes, state: int | None) -> None:
         """End what a host has locked, except since the boot with this number: the news may be late, or repeated."""

@@ -18,7 +18,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
 from qunfs.nfsd.arrival import RECENT_S, Arrival, Late
 from qunfs.nfsd.file_data import FileData
-from qunfs.nfsd.locks.callbacks import Callbacks
+from qunfs.nfsd.locks.callbacks import PATIENCE_S, Callbacks
 from qunfs.nfsd.locks.locking import ServerLocks, server_locks
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.owners import address_of
@@ -71,6 +71,7 @@ class Daemons:
 
     def __init__(self):
         self.offered, self.on_restart, self.deaf, self.lockers = [], {}, set(), set()
+        self.slow_s = {}
 
     async def granted(self, waiter):
         self.offered.append(str(address_of(waiter.lock)))
@@ -83,6 +84,7 @@ class Daemons:
         return str(address) in self.lockers
 
     async def restarted(self, address, _state, must_hear=True):
+        await trio.sleep(self.slow_s.get(str(address), 0))
         if str(address) in self.deaf:
             return False
         if reclaim := self.on_restart.pop(str(address), None):
@@ -362,15 +364,28 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
         assert cluster.daemons.on_restart == {}
 
 
-async def test_so_is_one_whose_statd_has_ended_but_not_one_without_locks(cluster, autojump_clock):
+@pytest.mark.parametrize("silence_s", [0, PATIENCE_S])
+async def test_so_is_one_whose_statd_has_ended_but_not_one_without_locks(cluster, autojump_clock, silence_s):
     async with cluster.serving(2) as (ann, _):
         await ann.lock(0, 1)
     async with cluster.serving(3) as (ann, bob):
         cluster.manager.is_advertised = True
         cluster.daemons.deaf, cluster.daemons.lockers = {ann.address, bob.address}, {ann.address}
+        cluster.daemons.slow_s = dict.fromkeys(cluster.daemons.deaf, silence_s)
         assert (await ann.save(b"hers"), await bob.save(b"his")) == ("IO", "OK")
-        cluster.daemons.deaf.clear()
+        cluster.daemons.deaf, cluster.daemons.slow_s = set(), {}
         assert await ann.save(b"told") == "OK"
+
+
+async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
+    """The client connects anew, since its call has become late meanwhile."""
+    async with cluster.serving(3) as (ann, _):
+        cluster.manager.is_advertised = True
+        cluster.daemons.lockers, cluster.daemons.slow_s = {ann.address}, {ann.address: RECENT_S + 1}
+        for _ in range(2):
+            arrival = Arrival(trio.current_time(), math.inf, trio.current_time())
+            await cluster.manager.admit_change(ip_address(ann.address), ann.uid, cluster.obj, arrival)
+        assert arrival.is_recent
 
 
 async def test_so_is_one_that_comes_back_with_such_a_lock(cluster, autojump_clock, monkeypatch):
