@@ -119,14 +119,18 @@ class Claims:
         return await self._send(Call(method, objects, pack(argument), who, obj, lease=lease))
 
     async def _send(self, call: Call) -> View:
-        """In the owner's name if need be: a descriptor outlasts a chmod."""
-        view = _view(split_report(await self._core.update(call))[0])
-        if view.status is nfsstat3.NFS3ERR_ACCES:
-            uid, gid, _ = ACCESS.unpack(view.access)
-            with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-                answer = await self._core.update(dataclasses.replace(call, credentials=Credentials(uid, gid)))
-                return _view(split_report(answer)[0])
+        """In the name of the owner or of root if need be: descriptors and claims outlast a chmod and a chown."""
+        view = await self._send_once(call)
+        with contextlib.suppress(OperationRefused):  # this client may not act for them
+            if view.status is nfsstat3.NFS3ERR_ACCES:
+                uid, gid, _ = ACCESS.unpack(view.access)
+                view = await self._send_once(dataclasses.replace(call, credentials=Credentials(uid, gid)))
+            if view.status is nfsstat3.NFS3ERR_ACCES:
+                view = await self._send_once(dataclasses.replace(call, credentials=Credentials(0, 0)))
         return view
+
+    async def _send_once(self, call: Call) -> View:
+        return _view(split_report(await self._core.update(call))[0])
 
 
 class LastingClaims(Claims):

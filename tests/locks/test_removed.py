@@ -204,6 +204,23 @@ async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock, mo
         await a.locks.unlock(lock(obj))
 
 
+@pytest.mark.parametrize("change", [sattr3(mode=0o666), sattr3(mode=0), sattr3(uid=BOB.uid)])
+@pytest.mark.parametrize("dies", [False, True])
+async def test_a_lock_passes_on_after_a_chmod_or_chown_and_the_removal(site, clock, change, dies):
+    a, b = site(), site()
+    obj = await a.create(mode=0o600)
+    assert await a.take(lock(obj))
+    assert not (await b.service.setattr(SUPERUSER, obj, change)).status
+    await remove(b)
+    await trio.sleep(RENEW_S + IDLE_S)
+    assert not await b.take(lock(obj), BOB)
+    if dies:
+        a.link.is_up = False
+    else:
+        await a.locks.unlock(lock(obj))
+    assert await b.take(lock(obj), BOB, wait=True)
+
+
 async def test_a_lock_outlasts_a_rename_over_its_file(site, clock):
     a, b = site(), site()
     obj, _ = await a.create(), await a.create(b"g")
