@@ -22,17 +22,9 @@ from qunfs.objects.ids import is_valid
 from qunfs.objects.lock_names import annex_of
 from qunfs.objects.registry import register_variant
 from qunfs.objects.revocations import door_of
-from qunfs.objects.state import (
-    ACCESS,
-    AFTER_CLAIM_ROWS,
-    ANNEX_ROW,
-    ATTRIBUTES_ROW,
-    CLAIM_ROWS,
-    LAST_ACCESS_ROW,
-    Attributes,
-)
+from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, ANNEX_ROW, ATTRIBUTES_ROW, CLAIM_ROWS, Attributes
 from qunfs.protocol.model.lease import holder_of
-from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
+from qunfs.protocol.model.operation import FINAL_KEY, Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 
 IN_ANNEX: Final = "lock.annex."
@@ -56,8 +48,8 @@ class _Part:
         self._prefix, self._access = CLAIM_ROWS + file, file[_ID_BYTES:]
 
     def get(self, key: bytes) -> bytes | None:
-        if key == LAST_ACCESS_ROW:
-            return self._access
+        if key == FINAL_KEY:
+            return b""
         if key == ATTRIBUTES_ROW and self._is_listed:
             uid, gid, mode = ACCESS.unpack(self._access)
             return Attributes(int(ftype3.NF3REG), mode, 0, uid, gid, 0, (0, 0), 0, 0, 0, b"", 0).pack()

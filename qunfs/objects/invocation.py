@@ -12,14 +12,7 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.state import (
-    AFTER_RECEIPT_ROWS,
-    ATTRIBUTES_ROW,
-    LAST_ACCESS_ROW,
-    RECEIPTS_ROW,
-    Attributes,
-    unpack_attributes,
-)
+from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import (
     FIRST_ROW,
@@ -93,8 +86,7 @@ class Node:
             for key, _ in list(self.view.scan(FIRST_ROW)):
                 self.view.delete(key)
             self.view.delete(MARK_KEY)
-            self.view.put(LAST_ACCESS_ROW, self.attributes.access)
-            make_final(self.view, now)
+            make_final(self.view, now, self.attributes.access)
             if self.attributes.is_directory:
                 self._drop_receipts()
         elif row != self.row:

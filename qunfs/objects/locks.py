@@ -18,18 +18,11 @@ from qunfs.objects.ids import is_valid
 from qunfs.objects.lock_names import CLIENT_BYTES, CLIENTS_END, NAME_BYTES, bell_of, client_of, ledger_of
 from qunfs.objects.registry import REGISTRY, register_variant
 from qunfs.objects.revocations import door_of, note_revocation
-from qunfs.objects.state import (
-    ACCESS,
-    AFTER_CLAIM_ROWS,
-    ATTRIBUTES_ROW,
-    BELL_ROW,
-    CLAIM_ROWS,
-    LAST_ACCESS_ROW,
-    unpack_attributes,
-)
+from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.removal import remains_of, removed_at
 
 LOCK: Final = "lock."
 LOOK: Final = "lock.look"
@@ -98,8 +91,8 @@ class _File:
         self._view = view
         row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
         self.is_there = row is not None
-        self.is_annexed = row is not None and view.get(LAST_ACCESS_ROW) is not None
-        self.access = (view.get(LAST_ACCESS_ROW) or b"") if row is None else unpack_attributes(row).access
+        self.is_annexed = row is not None and removed_at(view) is not None
+        self.access = remains_of(view) if row is None else unpack_attributes(row).access
         self.claims: dict[bytes, _Claim] = {}
         for name, row in self._rows():
             self.claims[name] = _Claim(row)

@@ -12,7 +12,6 @@
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
 NUL ``b``                 of a bell: the files about which its client was last asked
-NUL ``ba``                of a removed object: its last owner, group and mode
 NUL ``bf`` file           of an annex: a removed file whose claims it has, under NUL ``c`` and the same
 NUL ``br`` door           of a ledger: the last claims of its client that were revoked through a door; alone, a count
 NUL ``c`` name            a claim of a mount or an NFS server to locks
@@ -46,7 +45,6 @@ RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
 BELL_ROW: Final = b"\x00b"
-LAST_ACCESS_ROW: Final = b"\x00ba"
 ANNEX_ROW: Final = b"\x00bf"
 LEDGER_ROW: Final = b"\x00br"
 CLAIM_ROWS: Final = b"\x00c"
@@ -63,7 +61,7 @@ FIRST_COOKIE: Final = 3
 ATTRIBUTES: Final = struct.Struct(">BIiIIQIIqqQQ")
 """The attribute row up to the store: type, mode, links, user, group, size, device, three times, generation."""
 ACCESS: Final = struct.Struct(">III")
-"""A file's *access*: owner, group and mode."""
+"""A file's *access*: owner, group and mode.  The last one is what remains of a removed object."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
 _HEADER: Final = struct.Struct(">QQq")
 _HEADER_BYTES: Final = _HEADER.size

@@ -12,8 +12,9 @@ from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import annex
 from qunfs.objects.ids import ROOT
-from qunfs.objects.state import ACCESS, CLAIM_ROWS, LAST_ACCESS_ROW
+from qunfs.objects.state import ACCESS, CLAIM_ROWS
 from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.vfs.locking import TrioRuntime
 from tests.contents.conftest import ALICE, BOB, SUPERUSER
 from tests.locks.conftest import fails, lock
@@ -46,8 +47,9 @@ def claims_in(site, obj):
 
 
 def bury(site, obj):
-    for key in (*claims_in(site, obj), LAST_ACCESS_ROW):
+    for key in claims_in(site, obj):
         site.core.state.put(obj, key, None)
+    site.core.state.put(obj, FINAL_KEY, b"")
 
 
 @pytest.fixture
