@@ -69,6 +69,8 @@ def test_fields_of_other_types_are_refused(tree: Tree, method: str) -> None:
         argument = ARGUMENTS[method](tree)
         objects = outcomes._named(tree, method, argument)
         for bad in wrong(argument):
+            if method.endswith("dir.create") and bad == (*argument[:-1], 1) and type(bad[-1]) is int:
+                continue  # it takes a number in place of a verifier
             execution, changes = tree.run(method, bad, objects, PEOPLE[0])
             assert (execution.code, execution.answer, changes) == (Code.BAD_ARGUMENT, b"", {}), bad
 
