@@ -93,7 +93,7 @@ class Mount(Stalling):
         fields = unpack(record)
         if fields[0] == _FOLDED:
             member = parse_operation_untrusted(unpack(fields[1])[1])
-            self.world.oracles.folded(self.client.backlog.entries[-1].member.version, member.version)
+            self.world.oracles.folded(self.client.backlog.entries[-1].member.version, member)
 
     # ---- faults
 

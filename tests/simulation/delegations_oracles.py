@@ -78,6 +78,8 @@ class DelegationOracles(TreeOracles):
         self.tainted: set[int] = set()
         """Objects that somebody has tried to change with forged passes."""
         self._recalled: dict[bytes, float] = {}
+        self._last_in: dict[int, Asked] = {}
+        """By the number of a CREATE, the last update that was folded into it."""
 
     # ---- what clients report
 
@@ -95,9 +97,18 @@ class DelegationOracles(TreeOracles):
         if is_ok:
             asked.acknowledged = max(self.asked)
 
-    def folded(self, first: int, second: int) -> None:
-        """A journal has the second update in the place of the first."""
-        self.asked[second].takes_in = self.asked[first]
+    def folded(self, first: int, both: Operation) -> None:
+        """A journal has one update for two.  It has the number of the second, unless the first is a CREATE."""
+        earlier, second = self._last_in.get(first, self.asked[first]), self.asked[both.version]
+        if both.version == first:
+            second = self._last_in[first] = next(
+                asked
+                for asked in self.asked.values()
+                if (asked.client, asked.call.method) == (earlier.client, "attr.setattr")
+                and asked.call.home in self.asked[first].call.fresh
+                and not (asked.takes_in or asked.is_refused or asked.is_abandoned)
+            )
+        second.takes_in = earlier
 
     def owed(self, client: int | None = None) -> list[Asked]:
         """What is acknowledged and has not taken effect, of one client or of all."""
@@ -156,7 +167,7 @@ class DelegationOracles(TreeOracles):
             self._recalled[lease] = self._clock.now
         for member in _effective(operation, self._answers[record.src]):
             if member.version in self.asked:
-                self._took_effect(self.asked[member.version])
+                self._took_effect(self._last_in.get(member.version, self.asked[member.version]))
 
     def _took_effect(self, asked: Asked) -> None:
         if asked.takes_in is not None:
