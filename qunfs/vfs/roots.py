@@ -156,6 +156,8 @@ class Roots:
             return False
         try:
             version, batch = await draft.seal(size)
+            if appended and not self._may_queue_appends(file, new):  # a reader has come, who waits for this commit
+                return False
             sealed = appended and self._vault.seal.seal(appended)
             service = self._service.through(Queuing(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)

@@ -5,12 +5,14 @@ import fcntl
 import os
 import random
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import block_pid
+from qunfs.delegation.holder import TAKE_AFTER
 from qunfs.vfs.journal import JournalFile
 from tests.contents.machines import opened
 from tests.contents.test_kernel import READERS, change
@@ -177,6 +179,25 @@ def test_no_reader_finds_an_append_where_it_does_not_stay(holder, other, here):
                 append(other.view(here) / "conf", " theirs")
                 reading = threads.submit(follower.read, 7)
             assert reading.result() + follower.read() == b"old theirs one"
+
+
+def test_nor_does_one_who_comes_while_the_append_is_committed(site, holder, other, here):
+    path, old = here / "log", os.urandom(50_000).hex()
+    path.write_text(old)
+    fsync(path)
+    holder.kill()  # so that the commit has to fetch the old block
+    holder.delegated()
+    for _ in range(2 * TAKE_AFTER):
+        os.utime(path)
+    with ThreadPoolExecutor(2) as threads, path.open("ab", 0) as writer:
+        writer.write(b" one")
+        with without_blocks(site):
+            closing = threads.submit(os.close, os.dup(writer.fileno()))
+            time.sleep(0.3)
+            reading = threads.submit(path.read_text)
+            time.sleep(0.3)
+        assert (closing.result(), reading.result()) == (None, old + " one")
+        assert other.view(path).stat().st_size == len(old + " one")
 
 
 def test_an_append_whose_blocks_are_refused_fails_the_next_fsync(site, holder, other, here):
