@@ -2,15 +2,18 @@
 
 import errno
 import os
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import pyfuse3
 
 from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.paths import Paths
-from qunfs.fuse_client.purposes import has_o_trunc
+from qunfs.fuse_client.purposes import has_o_trunc, is_opening
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle
@@ -20,11 +23,18 @@ class Opener:
     """Methods raise FUSEError(ESTALE) if the kernel has come by a wrong name."""
 
     def __init__(
-        self, paths: Paths, files: Files, layer: FileLayer, last_lookup: LastLookup, *, has_roots: bool
+        self,
+        paths: Paths,
+        files: Files,
+        layer: FileLayer,
+        last_lookup: LastLookup,
+        *,
+        has_roots: bool,
+        revalidate: bool,
     ) -> None:
         """``has_roots``: whether an open needs more of a file than the attributes that a LOOKUP brings."""
         self._paths, self._files, self._layer = paths, files, layer
-        self._last_lookup, self._has_roots = last_lookup, has_roots
+        self._last_lookup, self._has_roots, self._revalidate = last_lookup, has_roots, revalidate
 
     async def open(self, inode: int, flags: int, who: Credentials, thread: int) -> Handle:
         """The kernel keeps O_TRUNC to itself, and sends a SETATTR next."""
@@ -41,6 +51,35 @@ class Opener:
             else:
                 _require(await self._paths.hold(doubts, who, partial(self._layer.fetch, file, who)))
             return await self._layer.open(inode, flags, who, fetched=True, truncates=truncates)
+
+    async def truncate(
+        self,
+        inode: int,
+        who: Credentials,
+        thread: int,
+        set_size: Callable[[int | None], Awaitable[pyfuse3.EntryAttributes]],
+    ) -> pyfuse3.EntryAttributes:
+        """For O_TRUNC or truncate(2); ``set_size`` takes the ctime that the file must still have, if any.
+
+        An OPEN has just asked for the name, which holds while the ctime does.  An empty file has nothing to lose, and
+        may be a lock file that has come and gone.
+        """
+        file, entry = self._files.find(inode), None
+        matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
+        if file is not None and (doubts := self._paths.doubts_to_follow(thread, inode)) and is_opening(thread):
+            guards = matters and any(place.object == inode for place in doubts)
+            try:
+                entry = await set_size(file.known.ctime if guards else None)
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    raise
+        if entry is None:
+            await self._paths.require_own(who, thread, inode)
+            entry = await set_size(None)
+        if matters and not entry.st_nlink:
+            self._paths.refused(thread, inode, opens=True)
+            raise pyfuse3.FUSEError(errno.ESTALE)
+        return entry
 
     async def opendir(self, inode: int, who: Credentials, thread: int) -> None:
         looked_up = self._last_lookup.of_open(inode, thread, writes=False)

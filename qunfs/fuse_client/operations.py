@@ -54,7 +54,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
-from qunfs.objects.permissions import granted
+from qunfs.objects.permissions import granted, is_superuser
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -94,7 +94,7 @@ class QunfsOperations(pyfuse3.Operations):
         ``top`` is the directory that is mounted.
         """
         super().__init__()
-        self._service, self._top, self._revalidate = service, top, revalidate
+        self._service, self._top = service, top
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
         self._listings: dict[int, OpenDirectory] = {}
@@ -124,7 +124,9 @@ class QunfsOperations(pyfuse3.Operations):
         self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles, set_id)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
-        self._opener = Opener(self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None)
+        self._opener = Opener(
+            self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None, revalidate=revalidate
+        )
         self._unlinking = Unlinking(files, self._layer, has_roots=replication is not None)
         self._dentries = dentries = Dentries(attributes.places, names, top)
         caches = CacheUpdates(files, directories, dentries)
@@ -224,14 +226,11 @@ class QunfsOperations(pyfuse3.Operations):
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
         if fields.update_size and fh is None:
-            await self.paths.require_own(self._credentials.of(ctx), ctx.pid, inode)
+            truncate = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
+            return await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
         file = self._files.find(inode)
         if fields.update_size or file is None:
-            was_there = file is not None and not file.removed
-            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
-            if was_there and not (entry.st_nlink or fh or self._revalidate):  # nobody has asked whose the name is now
-                raise pyfuse3.FUSEError(errno.ESTALE)
-            return entry
+            return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
         if fields.update_mtime:  # or pages that have changed before would move the time when they come
             await self._pages.write_back(file)
         defers = self._gathering.joins_changes and file in self._descriptors.writers
@@ -351,8 +350,8 @@ class QunfsOperations(pyfuse3.Operations):
         self, parent_inode: int, name: bytes, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         """Another mount was faster.  The kernel takes the file for new, so it checks no mode and truncates nothing."""
-        needed = needed_to_open(flags)
-        if found.size or granted(found.mode, found.uid, found.gid, self._credentials.of(ctx)) & needed != needed:
+        who, needed = self._credentials.of(ctx), needed_to_open(flags)
+        if found.size or not (is_superuser(who) or granted(found.mode, found.uid, found.gid, who) & needed == needed):
             raise pyfuse3.FUSEError(errno.ESTALE)
         self.paths.refused(ctx.pid, parent_inode, opens=True)
         self.paths.arrived(ctx.pid, parent_inode, name, found.fileid)

@@ -25,7 +25,7 @@ from qunfs.base.recent import remember
 from qunfs.fuse_client.errors import handler
 from qunfs.fuse_client.interrupts import interruptible, requester
 from qunfs.fuse_client.places import SLACK_S, Place, Places
-from qunfs.fuse_client.purposes import Purpose, call_of, is_opening, purpose_of
+from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.ids import ROOT, is_directory, is_file
@@ -130,12 +130,9 @@ class Paths:
         if (await self._service.getattr(Credentials(ctx.uid, ctx.gid), obj)).status not in GONE:
             return False
         file = files.find(obj)
-        if file is not None and file.handles:
-            files.hold(obj, file.known)
-        elif (found if file is None else file.known).size:
+        if found.size or (file is not None and file.size):  # the bytes that are here may not be its last
             return False
-        else:
-            files.hold(obj, found._replace(store=b""))
+        files.hold(obj, file.known if file is not None and file.handles else found._replace(store=b""))
         self._retries[ctx.pid] = retry
         return True
 
@@ -213,9 +210,9 @@ class Paths:
             raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def require_own(self, who: Credentials, thread: int, obj: int) -> None:
-        """Before a file is truncated by its name.  For O_TRUNC, the OPEN has just asked."""
+        """Before a file is truncated by its name."""
         doubts = self.doubts_to_open(thread, obj, None)
-        if doubts and not is_opening(thread) and not await self.hold(doubts, who):
+        if doubts and not await self.hold(doubts, who):
             self.refused(thread, obj, opens=True)
             raise pyfuse3.FUSEError(errno.ESTALE)
 

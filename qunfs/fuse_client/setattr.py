@@ -57,7 +57,9 @@ class AttributeWriter:
         fields: pyfuse3.SetattrFields,
         fh: int | None,
         ctx: pyfuse3.RequestContext,
+        guard: int | None = None,
     ) -> pyfuse3.EntryAttributes:
+        """``guard``: the ctime that a file must still have to be truncated by its name."""
         credentials = self._credentials.of(ctx)
         handle = None if fh is None else self._handles[fh]
         if handle is not None and fields.update_size:
@@ -71,7 +73,7 @@ class AttributeWriter:
             self._files.forget_atime(inode)
         with self._caches.changing(objects=(inode,)):
             if new.size is not None:
-                return await self._set_size(inode, new, credentials, opened=handle is not None)
+                return await self._set_size(inode, new, credentials, guard, opened=handle is not None)
             return await self._set_without_size(inode, new, credentials)
 
     def _known_attributes(self, inode: int) -> fattr3 | None:
@@ -89,12 +91,12 @@ class AttributeWriter:
         return shown
 
     async def _set_size(
-        self, inode: int, new: sattr3, credentials: Credentials, *, opened: bool
+        self, inode: int, new: sattr3, credentials: Credentials, guard: int | None, *, opened: bool
     ) -> pyfuse3.EntryAttributes:
         with self._files.using(inode) as file:
             if not opened and (new.size or not file.handles):  # an open file is known well enough to be emptied
                 await self._layer.know(file, credentials)
-            await self._layer.truncate(file, new, credentials, granted=opened)
+            await self._layer.truncate(file, new, credentials, granted=opened, guard=guard)
             if file.removed:
                 set_removed(file, new._replace(size=None), credentials, self._files.now_ns())
             return self._attributes.entry(file.known, self._cache.now())

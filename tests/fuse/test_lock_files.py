@@ -36,7 +36,7 @@ def rival(namespace, attributes):
 
 @pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_TRUNC])
 def test_it_succeeds(mount, namespace, flags):
-    with rival(namespace, sattr3(mode=0o644)):
+    with rival(namespace, sattr3(mode=0o600, uid=1000) if os.geteuid() == 0 else sattr3(mode=0o666)):
         for _ in range(OPENS):
             fd = os.open(mount.path / "lock", os.O_CREAT | flags, 0o644)
             assert os.fstat(fd).st_size == 0

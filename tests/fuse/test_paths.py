@@ -117,3 +117,16 @@ async def test_a_second_attempt_goes_by_what_it_has_looked_up(autojump_clock, se
     await operations.paths.require(WHO, THREAD, directories[1])
     assert (await operations.lookup(ROOT, b"new", CONTEXT)).entry_timeout > 0
     assert operations.paths.doubts(THREAD, directories[1], since=math.inf)
+
+
+@pytest.mark.parametrize("size", [0, 3])
+async def test_only_an_empty_file_outlives_its_removal_even_if_an_older_version_is_open(service, store, size):
+    operations = QunfsOperations(service, store)
+    opened, entry = await operations.create(ROOT, b"f", 0o100644, 0, CONTEXT)
+    await service.setattr(WHO, entry.st_ino, sattr3(size=size))
+    operations.paths.refused(THREAD, entry.st_ino, opens=True)
+    retry = operations.paths.retry_of(THREAD)
+    retry.found = (await service.getattr(WHO, entry.st_ino)).obj_attributes
+    await service.remove(WHO, ROOT, b"f")
+    assert await operations.paths.outlives(retry, entry.st_ino, CONTEXT) == (size == 0)
+    await operations.release(opened.fh)

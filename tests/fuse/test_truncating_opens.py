@@ -16,7 +16,9 @@ import pytest
 
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.contents import ContentStore
 from tests.fuse.conftest import as_user, in_child, refused
 from tests.fuse.namespace import SERVERS, new_core
@@ -160,3 +162,27 @@ async def test_a_writer_that_cannot_be_seen_gets_errors_until_it_has_truncated(t
         await operations.write(opened.fh, 0, b"new")
         assert await operations.read(opened.fh, 0, 100) == b"new"
         await operations.release(opened.fh)
+
+
+@pytest.mark.parametrize("keeps_backup", [True, False])
+def test_a_file_that_is_saved_elsewhere_after_the_open_request_is_left_alone(mount, namespace, keeps_backup):
+    editor, root = MetadataService(namespace.core, SERVERS, random.getrandbits), Credentials(0, 0)
+
+    async def save():
+        await (editor.rename(root, ROOT, b"f", ROOT, b"f~") if keeps_backup else editor.remove(root, ROOT, b"f"))
+        await editor.create(root, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o644))
+
+    (mount.path / "f").write_bytes(b"old")
+    namespace.clients[0].before_update.append(save)
+    (mount.path / "f").write_bytes(b"new")
+    assert (mount.path / "f").read_bytes() == b"new"
+    assert not keeps_backup or (mount.path / "f~").read_bytes() == b"old"
+
+
+def test_one_that_is_only_changed_then_is_emptied(mount, namespace):
+    other = MetadataService(namespace.core, SERVERS, random.getrandbits)
+    (mount.path / "f").write_bytes(b"old text")
+    inode = (mount.path / "f").stat().st_ino
+    namespace.clients[0].before_update.append(lambda: other.setattr(Credentials(0, 0), inode, sattr3(mode=0o600)))
+    (mount.path / "f").write_bytes(b"new")
+    assert (mount.path / "f").read_bytes() == b"new"
