@@ -273,7 +273,7 @@ def _entry_of(fields: list[Any]) -> Entry:
     entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:
-        entry.carry(fields[4], fields[5])
+        entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
     elif len(fields) > 4:
         entry.guard = fields[4]
     return entry
@@ -281,7 +281,8 @@ def _entry_of(fields: list[Any]) -> Entry:
 
 def _record_of(entry: Entry) -> bytes:
     if entry.blocks is not None:
-        return pack((_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks, entry.appended))
+        commit = (_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks)
+        return pack((*commit, entry.appended) if entry.appended else commit)
     if entry.guard:
         return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime, entry.guard))
     if entry.mtime is None:
