@@ -88,7 +88,7 @@ def test_folded_changes_arrive_as_they_were_shown(holder, other, is_killed):
         os.fchown(file.fileno(), os.getuid(), os.getgid())
         os.fchmod(file.fileno(), 0o640)
     shown = path.stat()
-    assert holder.unsent() == 2
+    assert holder.unsent() == 1
     if is_killed:
         holder.kill()
         holder.start()
@@ -109,7 +109,8 @@ def test_the_user_hears_of_what_a_killed_mount_has_left(site, holder, other):
 
 def test_umount_without_replicas_says_what_is_unsent(site, holder, other):
     here = holder.delegated()
-    (here / "f").write_text("12345")
+    (here / "draft").write_text("12345")
+    (here / "draft").rename(here / "f")
     with site.without_quorum():
         told = holder.umount(code=1)
     assert "2 unsent updates" in told
