@@ -69,10 +69,10 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
             is_over.set()
             worker.join()
         assert [one["pid"] for one in ask(made, None)] == pids
-        for server, row in enumerate(outcome["replicas"]):
-            assert row["left"] is None
-            assert row["dead_objects"] == 0
-            assert row["bytes_freed"] > FILES * BALLAST / 3
+        assert [(row["left"], row["dead_objects"]) for row in outcome["replicas"]] == [(None, 0)] * made.n
+        quorum = sorted(range(made.n), key=before.__getitem__)[-made.quorums.q :]  # the others may have got nothing
+        for server in quorum:
+            assert outcome["replicas"][server]["bytes_freed"] > FILES * BALLAST / 3
             assert on_disk(made, server) < before[server] - FILES * BALLAST / 3
         assert sum(row["tombstones"] for row in outcome["replicas"]) >= (FILES - KEPT) * made.quorums.q
         assert outcome["bytes_freed"] == sum(row["bytes_freed"] for row in outcome["replicas"])
