@@ -31,6 +31,7 @@ STOP_SECONDS_MAX: Final = 10.0
 MOUNT_END_SECONDS_MAX: Final = 5.0
 REMOUNT_SECONDS_MAX: Final = 60.0
 """A mount writes everything before it ends."""
+IN_USE_SECONDS_MAX: Final = 5.0
 
 
 class Interrupted(KeyboardInterrupt):
@@ -231,9 +232,21 @@ def run_command(system: System, name: str, *words: str) -> None:
         raise LocalError(said[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
 
 
+def unmount(system: System) -> None:
+    """End a system's mount once whatever looks into it, such as a file manager, has left.  Raises LocalError."""
+    end = time.monotonic() + IN_USE_SECONDS_MAX
+    while True:
+        try:
+            return mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+        except LocalError:
+            if mounts.filesystem_at(system.mountpoint) is None or time.monotonic() > end:
+                raise
+        time.sleep(processes.POLL_SECONDS)
+
+
 def remount(system: System, options: str) -> None:
     """Mount a system that is mounted with other options.  Raises LocalError."""
-    mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+    unmount(system)
     mount(system, options)
 
 

@@ -1,12 +1,14 @@
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
 
 from qunfs.bench import system
-from qunfs.host import processes
+from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
 
 SLEEP = "import time; time.sleep(60)"
 IGNORE_TERM = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(flush=True); time.sleep(60)"
@@ -62,3 +64,16 @@ def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
         system.temporary_system(0, "sync", tmp_path / "file"),
     ):
         pytest.fail("was set up")
+
+
+@needs_fuse
+def test_unmounting_waits_a_while_for_whoever_looks_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with system.temporary_system(0, "async", tmp_path) as made:
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=made.mountpoint) as visitor:
+            monkeypatch.setattr(system, "IN_USE_SECONDS_MAX", 0.1)
+            with pytest.raises(LocalError, match="in use"):
+                system.unmount(made)
+            monkeypatch.undo()
+            threading.Timer(0.5, visitor.terminate).start()
+            system.unmount(made)
+        assert mounts.filesystem_at(made.mountpoint) is None

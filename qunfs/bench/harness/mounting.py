@@ -10,7 +10,7 @@ from typing import Final
 from qunfs.bench.harness import passthrough
 from qunfs.bench.harness.runs import Look
 from qunfs.bench.harness.servers import grown
-from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount
+from qunfs.bench.system import System, mount, unmount
 from qunfs.host import mounts
 from qunfs.host.processes import wait_gone
 from qunfs.protocol.model.errors import LocalError
@@ -55,7 +55,7 @@ def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
     """A new mount for the block; its processes.  After an error it is left to the end of the system."""
     mount(system, options)
     yield system.mount_pids()
-    mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+    unmount(system)
 
 
 def try_options(system: System, each: Sequence[str]) -> None:

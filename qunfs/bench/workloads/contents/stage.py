@@ -11,9 +11,8 @@ from pathlib import Path
 from qunfs.bench.harness.document import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.harness.processor import cpu_s, foreign, moment
 from qunfs.bench.harness.rounds import set_ratio
-from qunfs.bench.system import REMOUNT_SECONDS_MAX, System, mount, processes_of, temporary_system
+from qunfs.bench.system import System, mount, processes_of, temporary_system, unmount
 from qunfs.bench.workloads.contents import files
-from qunfs.host import mounts
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +78,7 @@ class Stage:
         other.mountpoint.mkdir(exist_ok=True)
         mount(other, options, other.cluster.clients[1].name)
         yield other.mountpoint
-        mounts.unmount(other.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+        unmount(other)
 
     def timed(self, operations: int, work: Callable[[], object]) -> Figures:
         """The figures of one run.  All that is neither a mount nor this process counts as a server."""
