@@ -115,6 +115,8 @@ class ReplicatedContents:
             draft = self._roots.draft_of(file)
             if draft.appended_from is not None and offset + size > draft.appended_from:
                 await report_whole(file, self._reports)  # if they moved, a follower would miss bytes and repeat others
+                if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
+                    await self._catch_up(handle)
             self._ahead.reading(file.object, draft, offset, size)
             try:
                 data = await self._read(handle, draft, offset, size)

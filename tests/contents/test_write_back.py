@@ -200,6 +200,18 @@ def test_nor_does_one_who_comes_while_the_append_is_committed(site, holder, othe
         assert other.view(path).stat().st_size == len(old + " one")
 
 
+def test_nor_does_one_who_is_left_with_the_append_of_a_failed_close(site, holder, other, here):
+    path = here / "conf"
+    with path.open("rb", 0) as follower:
+        with lying(site.cluster, 0, "full"), path.open("ab", 0) as writer:
+            writer.write(b" one")
+            with refused(errno.ENOSPC):
+                writer.close()
+            time.sleep(0.3)  # for the release
+        (other.path / "probe").write_text("the honest server is back")
+        assert follower.read(7) == other.view(path).read_bytes() == b"old one"
+
+
 def test_an_append_whose_blocks_are_refused_fails_the_next_fsync(site, holder, other, here):
     os.kill(block_pid(site.cluster, 0), signal.SIGSTOP)
     append(here / "conf", " never stored")
