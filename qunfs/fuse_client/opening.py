@@ -11,12 +11,12 @@ from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.purposes import has_o_trunc, is_opening
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.open_file import Handle
+from qunfs.vfs.open_file import Handle, OpenFile
 
 
 class Opener:
@@ -80,6 +80,16 @@ class Opener:
             self._paths.refused(thread, inode, opens=True)
             raise pyfuse3.FUSEError(errno.ESTALE)
         return entry
+
+    async def truncate_empty(self, file: OpenFile, who: Credentials) -> None:
+        """O_TRUNC for which the kernel has checked no right: it renews the times and ends a loss, but costs no byte."""
+        try:
+            if not file.size:
+                await self._layer.truncate(file, sattr3(size=0), who, guard=file.known.ctime)
+        except StatusError as error:
+            if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:  # then the other change counts as the later one
+                raise
+        _require(not file.size)
 
     async def opendir(self, inode: int, who: Credentials, thread: int) -> None:
         looked_up = self._last_lookup.of_open(inode, thread, writes=False)

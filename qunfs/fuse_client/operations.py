@@ -356,10 +356,14 @@ class QunfsOperations(pyfuse3.Operations):
         self.paths.refused(ctx.pid, parent_inode, opens=True)
         self.paths.arrived(ctx.pid, parent_inode, name, found.fileid)
         opened = await self.open(found.fileid, flags & ~os.O_TRUNC, ctx)
-        entry = self._attributes.entry(found, asked)
-        if entry.st_size and flags & os.O_TRUNC:
+        file = self._handles[opened.fh].file
+        try:
+            if flags & os.O_TRUNC:
+                await self._opener.truncate_empty(file, who)
+        except BaseException:
             await self.release(opened.fh)
-            raise pyfuse3.FUSEError(errno.ESTALE)
+            raise
+        entry = self._attributes.entry(file.known, asked)
         entry.entry_timeout = 0
         return opened, entry
 

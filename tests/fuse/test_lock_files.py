@@ -59,3 +59,26 @@ def test_but_not_with_a_file_that_the_user_may_not_open(mount, namespace):
     mount.path.chmod(0o777)
     with rival(namespace, sattr3(mode=0o600)):
         as_user(1000, opens)
+
+
+@pytest.mark.parametrize("flags", [os.O_RDONLY, os.O_WRONLY])
+def test_o_trunc_renews_the_empty_file_of_a_rival(mount, namespace, flags):
+    service, root = MetadataService(namespace.core, SERVERS, random.getrandbits), Credentials(0, 0)
+    core, made = namespace.clients[0], []
+
+    async def make():
+        result = await service.create(root, ROOT, b"lock", createmode3.GUARDED, sattr3(mode=0o666, mtime=5))
+        made.append(result.obj_attributes.fileid)
+        await service.note(root, made[-1], loss=int(nfsstat3.NFS3ERR_NOSPC), author=1)
+        if len(made) == 1:
+            core.before_query.append(remove)
+
+    async def remove():
+        await service.remove(root, ROOT, b"lock")
+        core.before_update.append(make)
+
+    core.before_update.append(make)
+    os.close(os.open(mount.path / "lock", os.O_CREAT | os.O_TRUNC | flags))
+    found = (mount.path / "lock").stat()
+    assert (found.st_ino, found.st_mtime > 5) == (made[1], True)
+    (mount.path / "lock").rename(mount.path / "whole")
