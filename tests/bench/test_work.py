@@ -75,6 +75,11 @@ def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -
         job.check_output(step, job.run(step.command, tmp_path))
 
 
+def test_a_postmark_that_would_end_early_is_no_step(tmp_path: Path) -> None:
+    with pytest.raises(LocalError, match="runs out of files"):
+        Job(tmp_path / "source", ["postmark"], 10, 1, (5, 3000))
+
+
 def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
     assert not Job(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
     assert Job(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results

@@ -134,6 +134,12 @@ def test_postmark_straight_at_the_service(place: Path) -> None:
     assert made["created"] == made["deleted"]
 
 
+def test_direct_calls_that_would_end_early_give_no_figure(place):
+    done = bench("postmark", "--direct", "-b", 0, "--files", 5, "--in", place)
+    assert done.returncode == 1
+    assert "PostMark runs out of files after 11 transactions" in done.stderr
+
+
 @needs_fuse
 def test_postmark_through_fuse_with_its_floor(place: Path) -> None:
     made = result(

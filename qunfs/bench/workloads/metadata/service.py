@@ -26,8 +26,8 @@ def nfs(system: System, count: int, repeat: int, attempts: int, tell: Tell) -> F
 def direct_postmark(system: System, files: int, transactions: int, repeat: int, attempts: int, tell: Tell) -> Figures:
     """The record of PostMark's transactions without PostMark.  Raises LocalError when the counts are wrong."""
     task = task_of(system, "postmark", files=files, transactions=transactions)
-    runs = runs_of(system, task, repeat, attempts, tell)
     expected = asdict(postmark_trace.counts(files, transactions))
+    runs = runs_of(system, task, repeat, attempts, tell)
     for run in runs:
         counted = {name: run[name] for name in expected}
         if counted != expected:

@@ -142,6 +142,8 @@ class Transcript:
 
     def counts(self) -> Counts:
         """The four counts of the report.  Raises LocalError when there is none: PostMark broke off."""
+        if "out of files!" in self.text:
+            raise LocalError("PostMark has run out of files; give fewer transactions or more files")
         found = {name: re.search(rf"^\s*(\d+) {name}\b", self.text, re.MULTILINE) for name in Counts.__slots__}
         numbers = {name: int(match[1]) for name, match in found.items() if match}
         if len(numbers) < len(found):

@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Final
 
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase
+from qunfs.protocol.model.errors import LocalError
 
 SEED: Final = 42
 BYTES_MIN: Final = 500
@@ -155,6 +156,14 @@ def _transaction(table: _Files, number: int) -> Iterator[Action]:
 
 
 def counts(files: int, transactions: int) -> Counts:
-    """What PostMark's report must say."""
-    done = Counter(action.kind for action in actions(files, transactions))
+    """What PostMark's report must say.  Raises LocalError for a size at which it would end early, without one."""
+    done = Counter[Kind]()
+    for action in actions(files, transactions):
+        done[action.kind] += 1
+    if action.transaction is not None and action.transaction + 1 < transactions:  # that one took the last file
+        most = action.transaction + 1
+        raise LocalError(
+            f"PostMark runs out of files after {most:,} transactions if it begins with {files:,}; "
+            "give fewer transactions or more files"
+        )
     return Counts(done[Kind.CREATE], done[Kind.READ], done[Kind.APPEND], done[Kind.DELETE])

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import shell, tree
 from qunfs.protocol.model.errors import LocalError
 
@@ -109,6 +110,8 @@ class Job:
         self.steps = steps_for(measured)
         self.postmark = {"files": postmark[0], "transactions": postmark[1]} if "postmark" in measured else {}
         """Its size, if it runs."""
+        if self.postmark:
+            postmark_trace.counts(*postmark)  # refuses a size at which the model would end early too
         shell.require(["tar", "rm", *(program for step in self.steps for program in step.programs)])
         try:
             self._make_input()
