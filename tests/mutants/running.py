@@ -94,6 +94,16 @@ def try_mutant(mutant: Mutant, seeds: int) -> Verdict:
     return Verdict(mutant, killer, how, time.monotonic() - began)
 
 
+def misfit(mutant: Mutant) -> str:
+    """Why it cannot be applied to the code as that is now; empty if it can."""
+    gc.freeze()
+    try:
+        found = _in_child(mutant.apply, (), TESTS_WAIT_S, "applying it")
+    except MutantFailed as error:
+        return str(error)
+    return "" if found is None else ": ".join(found)
+
+
 def _in_child(work: Callable[..., Found | None], arguments: tuple[Any, ...], wait_s: float, what: str) -> Found | None:
     ours, theirs = _FORK.Pipe(duplex=False)
     child = _FORK.Process(target=_report, args=(theirs, work, arguments))

@@ -15,7 +15,7 @@ from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant
 from tests.mutants.patching import replace as replace_function
 from tests.mutants.patching import wrap
-from tests.mutants.running import try_mutant
+from tests.mutants.running import misfit, try_mutant
 
 ROOT = Path(__file__).parents[2]
 QUICK = [mutant.name for mutant in MUTANTS.values() if mutant.quick]
@@ -37,6 +37,12 @@ def verdicts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
     verdict = verdicts[name]
     assert verdict["verdict"] == "killed", f"{verdict['breaks']} {verdict['how']}"
+
+
+def test_every_mutant_finds_its_functions() -> None:
+    renamed = Mutant("renamed", "none", "nowhere", lambda: replace_function(VersionStore.rolled, print), ())
+    assert "rolled" in misfit(renamed)
+    assert {name: why for name, mutant in MUTANTS.items() if (why := misfit(mutant))} == {}
 
 
 def test_a_mutant_that_nothing_notices_survives() -> None:
