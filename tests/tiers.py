@@ -92,6 +92,7 @@ TIERS: Final = {
     "contents/test_acceptance_quota.py": LONG,
     "contents/test_acceptance_sqlite.py": LONG,
     "contents/test_kernel.py": FULL,
+    "contents/test_kernel.py::test_a_lock_brings_a_smaller_size_while_other_locks_come_and_go": LONG,
     "contents/test_killed_notifying.py": FULL,
     "contents/test_logs.py": FULL,
     "contents/test_logs.py::test_an_append_that_memory_cannot_hold_gives_a_short_count": LONG,

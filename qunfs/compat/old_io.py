@@ -41,9 +41,9 @@ class KernelCaches(kernel_caches.KernelCaches):
         super().__init__(void)
         self.sizes = KernelSizes()
 
-    def answered(self, obj: int, size: int, /) -> None:
-        super().answered(obj, size)
+    def answered(self, obj: int, size: int, /) -> bool:
         self.sizes.answered(obj, size)
+        return super().answered(obj, size)
 
     def truncated(self, obj: int, size: int, /) -> None:
         self.sizes.certain(obj, size)

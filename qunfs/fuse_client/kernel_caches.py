@@ -27,12 +27,23 @@ class Size:
     """What it has had at least since before the write at hand: ``least`` without what the mount has raised."""
     news: int = 0
     """Counts what it hears."""
+    drops: int = 0
+    """Under way: it may hear of them at any moment."""
+    given: int = 1
+    """Counts the answers that leave it with attributes or pages."""
+    dropped: int = 0
+    """So many of those it has been made to forget."""
     is_read: bool = False
     """Whether it has read pages since an append last had them dropped."""
     followers: int = 0
     """Reads that wait for appends to be committed.  They keep the last page locked, so it has no zeros to drop."""
     part: Part | None = None
     """The last append, if it may have cut the call behind that."""
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether it has nothing to forget.  To tell it so all the same would make it ignore the next size."""
+        return self.dropped == self.given
 
     def lower(self, size: int) -> None:
         """It may take this size."""
@@ -74,25 +85,32 @@ class KernelCaches(Kernel):
             return False
         return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
 
-    def answered(self, obj: int, size: int, /) -> None:
+    def answered(self, obj: int, size: int, /) -> bool:
         self._longer.discard(obj)
         if obj in self.outdated:
             self.invalidate(obj)  # so that it ignores the answer
         if not self._shared:
-            return
+            return True
         had, file = self._sizes.get(obj), self.files.find(obj)
         if had is None and (file is None or not file.handles or not size):
             remember(self._sizes, obj, Size(size, size, size))
-            return
+            return True
         had = self.size_of(obj)
         self._sizes.move_to_end(obj)
         had.lower(size)
         had.most = max(had.most, size)
-        if size > had.least and file is not None and self.lags(file):
+        lags = size > had.least and file is not None and self.lags(file)
+        if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
+            return False  # so there is no reason to disturb it while it takes the smaller size
+        had.given += 1
+        if lags:
             self.invalidate(obj)  # so that it ignores the answer: kernel_pages.py says why
+        return True
 
     def invalidate(self, obj: int, /) -> None:
         if had := self._sizes.get(obj):
+            if had.is_blank:
+                return
             had.news += 1
         self._void(obj)
 
@@ -122,6 +140,7 @@ class KernelCaches(Kernel):
     def written(self, obj: int, end: int, /) -> None:
         had = self.size_of(obj)
         had.news += 1
+        had.given += 1
         if end > had.own:
             had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
 

@@ -5,19 +5,24 @@ page afterwards, and a reader in between gets the zeros.  So the mount has it ig
 (kernel_caches.py), has it drop the pages, and only then raises the size, by storing the file's last byte.  That also
 serves an open, whose answer cannot carry the size that sendfile(2) and appends go by.
 
+Only an answer lowers the size, and the kernel ignores one if it has heard of the file since it asked.  Then it shows
+zeros up to its old size.  So it hears nothing needlessly, and a short read that it may ignore is refused.
+
 Dropping pages waits for reads under way and writes dirty ones.  So no file's lock may be held.
 """
 
 import errno
 import os
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
 
 import pyfuse3
 import trio
 
+from qunfs.base.recent import remember
 from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
-from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.kernel_caches import KernelCaches, Size
 from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs.appending import note_append
 from qunfs.vfs.cheap_lock import may_give_up
@@ -39,6 +44,8 @@ class KernelPages:
 
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
         self._kernel, self._files, self._layer = kernel, files, layer
+        self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
+        """By file and thread, where the kernel's size may be too great: the news and size at :meth:`goes_on`."""
         kernel.files = files
 
     async def raise_size(self, file: OpenFile) -> None:
@@ -55,13 +62,34 @@ class KernelPages:
             had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
 
-    async def before_answer(self, entry: pyfuse3.EntryAttributes) -> pyfuse3.EntryAttributes:
+    async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
         """For the requests by which reads get their size, and for those whose answer the kernel never ignores."""
         file = self._files.find(entry.st_ino)
-        if file is not None and self._kernel.lags(file):
+        if file is None or file.replicated is None:
+            return entry
+        if self._kernel.lags(file):
             await self.raise_size(file)
             self._kernel.answered(file.object, entry.st_size)
+        is_taken = self._has_heard_nothing(file, thread, None)
+        self.goes_on(file, thread, entry.st_size if is_taken else None)
         return entry
+
+    def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
+        """A thread is being answered.  It takes ``size`` only when it wakes, if there is no news until then."""
+        if thread and file.replicated is not None and (had := self._kernel.size_of(file.object)).most > file.size:
+            remember(self._threads, (file.object, thread), (had.news, size))
+        else:
+            self._threads.pop((file.object, thread), None)
+
+    def _has_heard_nothing(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
+        """Of the kernel, since a thread last went on.  ``otherwise``: the news to go by if that is not known."""
+        had = self._kernel.size_of(file.object)
+        news, size = self._threads.get((file.object, thread), (otherwise, None))
+        if news != had.news or had.drops:
+            return False
+        if size is not None:
+            had.most = max(had.least, size)
+        return True
 
     async def refresh(self, file: OpenFile) -> None:
         """Have the kernel forget all that it has of a file."""
@@ -83,18 +111,27 @@ class KernelPages:
             self._kernel.outdated.remove(handle.file.object)
 
     async def _drop(self, file: OpenFile, *then: bytes) -> None:
+        had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+        if had.is_blank and not then:
+            return
+        given = had.given
         self._kernel.invalidate(file.object)
-        with may_give_up():
-            await to_kernel.send(drop_pages(file.object), *then)
+        had.drops += 1
+        try:
+            with may_give_up():
+                await to_kernel.send(drop_pages(file.object), *then)
+        finally:
+            had.drops -= 1
+            had.news += 1
         self._kernel.invalidate(file.object)
+        had.dropped = max(had.dropped, given)
 
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
-        """A short answer makes the kernel lower its size, unless it has heard of the file since it asked.
-
-        Then it would show zeros up to its size.  After an error it asks once more.
-        """
-        had = self._kernel.size_of(handle.file.object)
+        """A short answer makes the kernel lower its size.  After an error it asks once more."""
+        had, thread = self._kernel.size_of(handle.file.object), handle.caller
         news, had.is_read = had.news, True
+        self._has_heard_nothing(handle.file, thread, None)  # it has woken by now
+        had.given += 1
         appended = None if handle.file.draft is None else handle.file.draft.appended_from
         waits = appended is not None and appended < offset + size
         follows = waits and offset <= (appended or 0)
@@ -108,10 +145,12 @@ class KernelPages:
         end = offset + len(data)
         if len(data) < size and end < had.most:
             had.lower(end)
-            if had.news != news and had.most > handle.file.size:
-                raise pyfuse3.FUSEError(errno.ESTALE)
-            if had.news == news:
+            if self._has_heard_nothing(handle.file, thread, news):
                 had.most = end
+                self.goes_on(handle.file, thread)
+            elif had.most > handle.file.size:
+                self.goes_on(handle.file, thread)
+                raise pyfuse3.FUSEError(errno.ESTALE)
         return data
 
     async def write(self, handle: Handle, offset: int, data: bytes, flags: int, thread: int, *, mapped: bool) -> int:

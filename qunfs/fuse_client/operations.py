@@ -207,14 +207,14 @@ class QunfsOperations(pyfuse3.Operations):
     async def _getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
         if cached is not None:
-            return await self._pages.before_answer(self._attributes.entry(*cached))
+            return await self._pages.before_answer(self._attributes.entry(*cached), ctx.pid)
         for place in self._attributes.places.of(inode)[-1:]:
             await self.ahead.missed(place.directory, place.name, self._credentials.of(ctx), ctx.pid)
         began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
         if asked >= began:  # fetched just now, perhaps for the permission check of an open
             self._last_lookup.record(inode, ctx.pid, asked)
-        return await self._pages.before_answer(self._attributes.entry(attributes, asked))
+        return await self._pages.before_answer(self._attributes.entry(attributes, asked), ctx.pid)
 
     @handler
     async def setattr(
@@ -473,6 +473,9 @@ class QunfsOperations(pyfuse3.Operations):
     async def _lock(self, ctx: pyfuse3.RequestContext, inode: int) -> bytes:
         """The context is not last, so a refusal is not tried again: by then :data:`current` is another request's."""
         assert self.locks is not None
-        self._pages.returned(self._handles[current.fh].file, ctx.pid)
+        file = self._handles[current.fh].file
+        self._pages.returned(file, ctx.pid)
         with interruptible(ctx.pid, True):
-            return await lock_requests.answer(self.locks, inode, ctx)
+            answer = await lock_requests.answer(self.locks, inode, ctx)
+        self._pages.goes_on(file, ctx.pid)
+        return answer

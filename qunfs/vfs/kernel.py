@@ -21,8 +21,9 @@ class Kernel:
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
-    def answered(self, obj: int, size: int, /) -> None:
-        """It is given a file's attributes."""
+    def answered(self, _obj: int, _size: int, /) -> bool:
+        """It is given a file's attributes; whether it may keep them."""
+        return True
 
     def invalidate(self, obj: int, /) -> None:
         """The attributes have changed without it."""

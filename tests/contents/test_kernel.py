@@ -10,7 +10,7 @@ import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
-from fcntl import F_SETFL, fcntl
+from fcntl import F_SETFL, LOCK_EX, LOCK_SH, LOCK_UN, fcntl, flock
 
 import pytest
 
@@ -283,6 +283,28 @@ def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, re
         writing = pool.submit(write)
         list(pool.map(read, [by_read, by_read, by_sendfile][:readers]))
         writing.result()
+
+
+def test_a_lock_brings_a_smaller_size_while_other_locks_come_and_go(paths):
+    here, there = paths
+    here.touch()
+
+    def work(path, how, size):
+        with opened(path, os.O_RDWR | os.O_CREAT) as fd:
+            for _ in range(200):
+                flock(fd, how)
+                assert os.pread(fd, ALL, 0).count(0) == 0
+                if size:
+                    os.pwrite(fd, b"x" * size, 0)
+                    os.ftruncate(fd, size)
+                flock(fd, LOCK_UN)
+                time.sleep(0.002)
+
+    jobs = [(here, LOCK_EX, 5000), (there, LOCK_EX, 70_000), (there, LOCK_SH, 0)]
+    jobs += [(path.with_suffix(suffix), LOCK_EX, 0) for path in paths for suffix in (".1", ".2")]
+    with ThreadPoolExecutor(len(jobs)) as pool:
+        for job in [pool.submit(work, *job) for job in jobs]:
+            job.result()
 
 
 def test_many_senders_beside_a_writer_get_all_that_was_closed(paths):

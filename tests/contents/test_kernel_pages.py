@@ -79,6 +79,55 @@ async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mou
     assert await pages.read(reader, 0, 4096) == b"x"
 
 
+async def shortened_under(mount, one):
+    """A handle of thread 7, which has just got a lock.  The kernel still has the size from before."""
+    obj, _, pages = await reader_of(one)
+    handle = await one.open(obj)
+    handle.caller = 7
+    one.kernel.answered(obj, 3)
+    await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
+    await one.io.know(handle.file, ALICE)
+    await pages.refresh(handle.file)
+    pages.goes_on(handle.file, 7)
+    return handle, pages
+
+
+async def answer_getattr(one, pages, file, thread):
+    """Whether the kernel may keep the attributes."""
+    may_keep = one.kernel.answered(file.object, file.size)
+    await pages.before_answer(entry_attributes(file.known, 1.0), thread)
+    return may_keep
+
+
+async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    file, had = handle.file, one.kernel.size_of(handle.file.object)
+    told.clear()
+    news = had.news
+    assert not await answer_getattr(one, pages, file, 7)
+    await pages.write_back(file)
+    await pages.refresh(file)
+    one.kernel.invalidate(file.object)
+    assert (told, had.news) == ([], news)
+    await pages.read(handle, 0, 1)
+    await pages.write_back(file)
+    assert told == [drop_pages(file.object)]
+    assert await pages.read(handle, 0, 4096) == b"x"
+    assert await answer_getattr(one, pages, file, 7)
+
+
+async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await answer_getattr(one, pages, handle.file, 7)
+    await pages.read(await one.open(handle.file.object), 0, 1)
+    await pages.write_back(handle.file)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 0, 4096)
+    assert await pages.read(handle, 0, 4096) == b"x"
+
+
 @pytest.mark.parametrize("cause", ["memory", "reader"])
 async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
     one, part, sizes = mount(), bytes(FULL_BYTES), set()
