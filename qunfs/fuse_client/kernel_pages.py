@@ -69,7 +69,8 @@ class KernelPages:
             return entry
         if self._kernel.lags(file):
             await self.raise_size(file)
-            self._kernel.answered(file.object, entry.st_size)
+            if not self._kernel.answered(file.object, entry.st_size):
+                entry.attr_timeout = 0
         is_taken = self._has_heard_nothing(file, thread, None)
         self.goes_on(file, thread, entry.st_size if is_taken else None)
         return entry

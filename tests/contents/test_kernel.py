@@ -307,6 +307,26 @@ def test_a_lock_brings_a_smaller_size_while_other_locks_come_and_go(paths):
             job.result()
 
 
+def test_a_lock_ends_the_attributes_that_a_link_has_brought(paths):
+    here, there = paths
+    here.write_bytes(b"x" * 70_000)
+    with opened(here, os.O_RDWR) as ours, opened(there, os.O_RDWR) as theirs:
+
+        def resize(size):
+            flock(theirs, LOCK_EX)
+            os.pwrite(theirs, b"x" * size, 0)
+            os.ftruncate(theirs, size)
+            flock(theirs, LOCK_UN)
+
+        resize(100)
+        os.fchmod(ours, 0o640)
+        resize(5000)
+        os.link(here, here.with_suffix(".link"))
+        resize(200)
+        flock(ours, LOCK_EX)
+        assert os.fstat(ours).st_size == 200
+
+
 def test_many_senders_beside_a_writer_get_all_that_was_closed(paths):
     (here, there), closed = paths, [1]
     there.write_bytes(b"x")
