@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks import holes, pieces, tree
+from qunfs.blocks import counting, holes, pieces, tree
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
 from qunfs.blocks.vault import Batch, Vault, without_zeros
@@ -31,6 +31,8 @@ class Draft:
 
     def __init__(self, vault: Vault) -> None:
         self._vault = vault
+        self.more_holes = 0
+        """How many the version that :meth:`seal` has last made has more than its base."""
         self.begin_at(Version())
 
     def begin_at(self, base: Version) -> None:
@@ -179,9 +181,16 @@ class Draft:
         base, written, batch = self.base, self._patches, Batch(self._vault)
         size = self.size if size is None else size
         is_cut = size < self.size
-        root = b"" if not size else None if is_cut else await self._on_top(batch, base, written, size)
+        if not size:
+            self.more_holes = 0
+            return Version(), batch
+        root = None if is_cut else await self._on_top(batch, base, written, size)
         if root is None:
             root = await self._merged(batch, base, written, size, is_cut, {} if leaves is None else leaves, cached)
+            filled = await counting.filled_by_tree(batch, base.root, root)
+        else:
+            filled = await counting.filled_by_piece(batch, base.root, written)
+        self.more_holes = -(-size // BLOCK_BYTES) + -base.size // BLOCK_BYTES - filled
         return Version(root, size), batch
 
     async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:

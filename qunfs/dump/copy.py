@@ -60,7 +60,8 @@ def _row_of(attributes: fattr3) -> bytes:
     kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
     if attributes.loss or attributes.pause_ms:  # a dump has no place for notes
         rdev = (0, 0)
-    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation).pack()
+    holes = attributes.holes
+    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes).pack()
 
 
 class Copy(Book):

@@ -95,7 +95,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     """Attributes as the methods of a load take them."""
     a = attributes
     numbers = (a.type, a.mode, a.nlink, a.uid, a.gid, a.size, *a.rdev)
-    return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation)
+    return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *([a.holes] if a.holes else []))
 
 
 Line = Header | Directory | Name | End
@@ -141,6 +141,8 @@ def _item(item: Item) -> dict[str, Any]:
             found["generation"] = attributes.generation
         if item.target:
             found["root"] = item.target.hex()
+        if attributes.holes:
+            found["holes"] = attributes.holes
     elif attributes.type in _DEVICES:
         found["device"] = list(attributes.rdev)
     elif attributes.type == ftype3.NF3LNK:
@@ -282,12 +284,13 @@ def _parse_name(fields: _Fields) -> Name:
 
 def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> Item:
     mode, uid, gid = int(fields.matching("mode", _MODE)[0], 8), fields.take("uid", int), fields.take("gid", int)
-    size, store, generation, device, target = 0, b"", 0, [0, 0], b""
+    size, store, generation, holes, device, target = 0, b"", 0, 0, [0, 0], b""
     if kind is ftype3.NF3REG:
         size, generation = fields.take("size", int), fields.take("generation", int, 0)
         store = UUID(fields.take("store", str)).bytes if "store" in fields else b""
         assert len(store) in (0, STORE_BYTES)
         target = bytes.fromhex(fields.matching("root", _ROOT)[0]) if "root" in fields else b""
+        holes = fields.take("holes", int, 0)
     elif kind is ftype3.NF3DIR:
         size = DIRECTORY_BYTES
     elif kind is ftype3.NF3LNK:
@@ -298,5 +301,5 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> Item:
     times = fields.time("atime"), fields.time("mtime"), fields.time("ctime")
     xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.take("xattrs", list, [])])
     major, minor = device
-    numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation)
+    numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes)
     return Item(parse_attributes(obj, numbers, target), target, xattrs)

@@ -9,7 +9,8 @@ from msgpack import unpackb
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects import receipts
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
-from qunfs.objects.state import ATTRIBUTES
+from qunfs.objects.codes import HOLE_BYTES
+from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
@@ -88,9 +89,11 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
     """fattr3 from an object's attribute row, which is taken apart here: this runs once or twice for every answer."""
     numbers = ATTRIBUTES.unpack_from(row)
     type_, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = numbers
-    store, rdev = row[ATTRIBUTES.size :], (major, minor)
+    store, rdev = row[ATTRIBUTES.size : HOLES_AT], (major, minor)
     kind = _TYPES[type_]
     used = -(-size // _BLOCK_BYTES) * _BLOCK_BYTES if kind is _FILE or kind is _DIRECTORY else 0
+    if len(row) > HOLES_AT:
+        used = (blocks_in(size) - int.from_bytes(row[HOLES_AT:], "big")) * HOLE_BYTES
     return fattr3(kind, mode, nlink, uid, gid, size, used, rdev, ROOT, obj, atime, mtime, ctime, store, generation)
 
 

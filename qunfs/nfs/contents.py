@@ -17,6 +17,11 @@ class CONTENTSres(NamedTuple):
     root: bytes
 
 
+def new_root(more_holes: int, root: bytes, stored: int) -> tuple[object, ...]:
+    """The end of the argument of a commit or a push."""
+    return (more_holes, root, stored) if more_holes else (root, stored)
+
+
 class ContentsProcedures(Procedures):
     """``stored`` is when the caller began to store the new blocks; the status is RETRY if that is too long ago."""
 
@@ -34,9 +39,10 @@ class ContentsProcedures(Procedures):
         root: bytes,
         stored: int,
         guard: int | None = None,
+        more_holes: int = 0,
     ) -> SETATTR3res:
         """SETATTR with a size and a root; RETRY unless the file still has the ``old`` root and size, if given."""
-        argument = (changes_of(new), guard, *(old or (None, 0)), root, stored)
+        argument = (changes_of(new), guard, *(old or (None, 0)), *new_root(more_holes, root, stored))
         reply = await self._update(cred, COMMIT, (file,), argument, home=file, time=new.when)
         return SETATTR3res(reply.status, reply.wcc(file))
 
@@ -47,7 +53,9 @@ class ContentsProcedures(Procedures):
         reply = await self._update(cred, NOTE, (file,), (loss, author, pause_ms), home=file)
         return GETATTR3res(reply.status, reply.attributes(file))
 
-    async def push(self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int) -> SETATTR3res:
+    async def push(
+        self, cred: Credentials, file: nfs_fh3, ctime: int, root: bytes, stored: int, holes: int = 0
+    ) -> SETATTR3res:
         """Make local contents replicated; NOT_SYNC unless the file still has this ctime, which alone changes."""
-        reply = await self._update(cred, PUSH, (file,), (ctime, root, stored), home=file)
+        reply = await self._update(cred, PUSH, (file,), (ctime, *new_root(holes, root, stored)), home=file)
         return SETATTR3res(reply.status, reply.wcc(file))

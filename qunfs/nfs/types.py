@@ -7,7 +7,9 @@ Structures are named tuples: several are made for each operation, and nothing im
 from enum import Enum, IntEnum
 from typing import Final, NamedTuple, TypeAlias
 
+from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.codes import ftype3 as ftype3
+from qunfs.objects.state import blocks_in
 from qunfs.objects.codes import nfsstat3 as nfsstat3
 
 nfs_fh3: TypeAlias = int
@@ -73,6 +75,12 @@ class fattr3(NamedTuple):
     """The 16-byte UUID of the contents store that owns the contents; empty while nobody has written."""
     generation: int = 0
     """Grows when another store takes the contents over; contents of an older generation are void."""
+
+    @property
+    def holes(self) -> int:
+        """How many blocks of replicated contents take no space, by what the replicas say."""
+        is_sparse = self.store == REPLICATED and self.used < self.size
+        return blocks_in(self.size) - self.used // HOLE_BYTES if is_sparse else 0
 
     @property
     def loss(self) -> int:

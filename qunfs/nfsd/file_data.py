@@ -84,7 +84,10 @@ class FileData:
         if attributes is None:
             return None
         newest = self._cache.newest(attributes.fileid)
-        return self._files.seen_here(newest[0] if newest and newest[0].ctime > attributes.ctime else attributes)
+        return self._seen(newest[0] if newest and newest[0].ctime > attributes.ctime else attributes)
+
+    def _seen(self, attributes: fattr3) -> fattr3:
+        return self._files.with_true_use(self._files.seen_here(attributes))
 
     def lost_link(self, attributes: fattr3 | None) -> None:
         """An object has lost a name, perhaps its last."""
@@ -272,7 +275,7 @@ class FileData:
             self._layer.abandon(handle)
 
     def _now(self, file: OpenFile) -> fattr3:
-        return self._files.seen_here(file.known)
+        return self._seen(file.known)
 
     async def _make_stable(self, file: OpenFile) -> None:
         """Or drop what was written, if somebody else has changed the file."""

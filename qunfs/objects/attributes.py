@@ -261,8 +261,10 @@ def _apply(call: Invocation, node: Node, changes: Changes) -> None:
     atime, mtime, writes = attributes.atime, attributes.mtime, changes.writes
     plain = without_set_id(attributes, cred)
     if writes:
-        if changes.size == 0 and attributes.store == REPLICATED and node.view.get(ROOT_ROW) is not None:
-            node.view.delete(ROOT_ROW)
+        if changes.size == 0 and attributes.store == REPLICATED:
+            attributes.holes = 0
+            if node.view.get(ROOT_ROW) is not None:
+                node.view.delete(ROOT_ROW)
         _claim_contents(attributes, changes)
         if changes.size is not None:
             attributes.size = changes.size

@@ -40,6 +40,9 @@ XATTRS_BYTES_MAX: Final = 64 * 1024
 VERIFIER_BYTES: Final = 8
 """createverf3 (RFC 1813, section 2.4)."""
 
+HOLE_BYTES: Final = 256 * 1024
+"""The unit in which the holes of replicated contents are counted: a block."""
+
 STORE_BYTES: Final = 16
 """A contents store is named by a UUID."""
 

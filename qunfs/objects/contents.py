@@ -10,7 +10,7 @@ from qunfs.objects.codes import REPLICATED, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import EXECUTE, READ, allows, is_owner, require_write
 from qunfs.objects.registry import REGISTRY
-from qunfs.objects.state import ROOT_ROW
+from qunfs.objects.state import ROOT_ROW, blocks_in
 from qunfs.protocol.model.operation import Operation
 
 COMMIT: Final = "attr.commit"
@@ -37,13 +37,19 @@ def contents(call: Invocation) -> bytes:
     return root
 
 
-@update(COMMIT, fields(tuple, (Nothing, int), (Nothing, bytes), int, bytes, int))
+@update(
+    COMMIT,
+    fields(tuple, (Nothing, int), (Nothing, bytes), int, bytes, int)
+    | fields(tuple, (Nothing, int), (Nothing, bytes), int, int, bytes, int),
+)
 def commit(call: Invocation) -> None:
     """SETATTR with a new root: (changes, guard, old root, old size, root, when storing its blocks began).
 
     RETRY unless the file still has the old root and size.  Without an old root, whatever it has is replaced.
+    If the new root has more holes than the old one, or fewer, that difference comes before it.
     """
-    argument, guard, old_root, old_size, root, stored = call.argument
+    argument, guard, old_root, old_size = call.argument[:4]
+    root, stored = call.argument[-2:]
     changes = parse_changes(argument)
     changes.store = REPLICATED
     node = call.node(call.only)
@@ -52,14 +58,19 @@ def commit(call: Invocation) -> None:
     require_write(node.attributes, call.credentials)
     if old_root is not None:
         _require_unchanged(node, old_root, old_size)
+    holes = (0 if old_root is None else node.attributes.holes) + sum(call.argument[4:-2])
     set_attributes(call, node, changes, guard)
-    _set_root(call, node, root, stored)
+    _set_root(call, node, root, stored, holes)
 
 
-@update(PUSH, fields(int, bytes, int), grows=True)
+@update(PUSH, fields(int, bytes, int) | fields(int, int, bytes, int), grows=True)
 def push(call: Invocation) -> None:
-    """Replace local contents by the same bytes in blocks: (ctime, root, when storing began).  For the owner."""
-    ctime, root, stored = call.argument
+    """Replace local contents by the same bytes in blocks: (ctime, root, when storing began).  For the owner.
+
+    If the root has holes, their number comes before it.
+    """
+    ctime = call.argument[0]
+    root, stored = call.argument[-2:]
     node = call.node(call.only)
     attributes = node.attributes
     if not is_owner(call.credentials, attributes):
@@ -71,7 +82,7 @@ def push(call: Invocation) -> None:
     attributes.store = REPLICATED
     attributes.generation += 1
     node.touch(call.now)
-    _set_root(call, node, root, stored)
+    _set_root(call, node, root, stored, sum(call.argument[1:-2]))
 
 
 def _age_untrusted(operation: Operation, wall_ns: int) -> int:
@@ -116,7 +127,9 @@ def _require_fresh(now: int, stored: int) -> None:
         raise Refusal(nfsstat3.RETRY)
 
 
-def _set_root(call: Invocation, node: Node, root: bytes, stored: int) -> None:
+def _set_root(call: Invocation, node: Node, root: bytes, stored: int, holes: int) -> None:
+    """Files of earlier releases have holes that nobody has counted, so the difference may go below 0."""
+    node.attributes.holes = min(max(holes, 0), blocks_in(node.attributes.size))
     if root:
         _require_fresh(call.now, stored)
         node.view.put(ROOT_ROW, root)

@@ -40,6 +40,7 @@ from qunfs.objects.state import (
     TARGET_ROW,
     XATTR_ROWS,
     Attributes,
+    blocks_in,
     DirectoryHeader,
     cookie_key,
     entry_key,
@@ -57,7 +58,8 @@ CTIME_MAX: Final = TIME_MAX - (1 << 60)
 """Every change advances a ctime; this bound leaves 36 years before it overflows."""
 
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
-_ATTRIBUTES: Final = fields(*[int] * 11, bytes, int)
+_ATTRIBUTES: Final = fields(*[int] * 11, bytes, int) | fields(*[int] * 11, bytes, int, int)
+"""The longer one ends with the number of holes."""
 _ENTRY: Final = fields(bytes, int, int, int)
 _XATTR: Final = fields(bytes, bytes)
 _TYPES: Final = frozenset([int(kind) for kind in ftype3])
@@ -153,7 +155,8 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     """Attributes as an object with this id can have them; refused with INVAL otherwise."""
     if shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
-    kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument
+    kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
+    holes = sum(argument[13:])
     directory = kind == _DIRECTORY
     if (
         kind not in _TYPES
@@ -165,6 +168,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)
         or (kind not in _DEVICES and (major or minor))
         or not (is_root(target, size) if store == REPLICATED else _is_target(kind, target))
+        or not 0 <= holes <= (max(blocks_in(size), 0) if store == REPLICATED else 0)
     ):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if kind == _REGULAR:
@@ -173,7 +177,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         sound = size == (DIRECTORY_BYTES if directory else len(target)) and not store and not generation
     if not sound:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation)
+    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation, holes)
 
 
 def _is_target(kind: int, target: bytes) -> bool:

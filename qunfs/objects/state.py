@@ -26,7 +26,7 @@ Every row is small and a method touches a fixed number of them, however large th
 import struct
 from typing import Final
 
-from qunfs.objects.codes import STORE_BYTES, ftype3
+from qunfs.objects.codes import HOLE_BYTES, STORE_BYTES, ftype3
 
 ATTRIBUTES_ROW: Final = b"a"
 DIRECTORY_ROW: Final = b"d"
@@ -59,7 +59,12 @@ FIRST_COOKIE: Final = 3
 """0 starts a listing, 1 and 2 are ``.`` and ``..``."""
 
 ATTRIBUTES: Final = struct.Struct(">BIiIIQIIqqQQ")
-"""The attribute row up to the store: type, mode, links, user, group, size, device, three times, generation."""
+"""The attribute row: type, mode, links, user, group, size, device, three times, generation.
+
+The store follows if there is one, and then the number of holes unless it is 0.
+"""
+HOLES_AT: Final = ATTRIBUTES.size + STORE_BYTES
+_HOLES_BYTES: Final = 8
 ACCESS: Final = struct.Struct(">III")
 """A file's *access*: owner, group and mode.  The last one is what remains of a removed object."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
@@ -80,6 +85,7 @@ class Attributes:
 
     ``store`` is the UUID of the contents store that owns a file's contents, empty until somebody has written;
     ``generation`` grows whenever the contents are given up for empty ones in another store.
+    ``holes``: so many blocks of replicated contents are known to take no space.
     """
 
     __slots__ = (
@@ -87,6 +93,7 @@ class Attributes:
         "ctime",
         "generation",
         "gid",
+        "holes",
         "mode",
         "mtime",
         "nlink",
@@ -111,6 +118,7 @@ class Attributes:
         ctime: int,
         store: bytes,
         generation: int,
+        holes: int = 0,
     ) -> None:
         self.type = type
         self.mode = mode
@@ -124,6 +132,7 @@ class Attributes:
         self.ctime = ctime
         self.store = store
         self.generation = generation
+        self.holes = holes
 
     def pack(self) -> bytes:
         """The value of the attribute row."""
@@ -142,6 +151,8 @@ class Attributes:
             self.ctime,
             self.generation,
         )
+        if self.holes:
+            return numbers + self.store + self.holes.to_bytes(_HOLES_BYTES, "big")
         return numbers + self.store
 
     @property
@@ -157,12 +168,19 @@ class Attributes:
 
 def unpack_attributes(row: bytes) -> Attributes:
     """The attributes in an attribute row."""
-    store = row[_NUMBERS_BYTES:]
+    store, holes = row[_NUMBERS_BYTES:], 0
+    if len(store) == STORE_BYTES + _HOLES_BYTES:
+        store, holes = store[:STORE_BYTES], int.from_bytes(store[STORE_BYTES:], "big")
     if len(row) < _NUMBERS_BYTES or len(store) not in (0, STORE_BYTES):
         raise ValueError("not an attribute row")
     found = _attributes_in(row)
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = found
-    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation)
+    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation, holes)
+
+
+def blocks_in(size: int) -> int:
+    """How many holes a replicated file of this size can have."""
+    return -(-size // HOLE_BYTES)
 
 
 class Entry:

@@ -176,18 +176,19 @@ class _Push:
         self._store.detach(obj)
 
     async def _send(self, obj: int, fd: int | None, attributes: fattr3) -> None:
-        draft, stored = Draft(self._vault), time.time_ns()
+        draft, stored, holes = Draft(self._vault), time.time_ns(), 0
         for offset, data in () if fd is None else _data_of(fd, attributes.size):
             if draft.weight >= STEP_BYTES and attributes.size > STEP_BYTES:
-                await self._store_blocks(draft, draft.size)
+                holes += await self._store_blocks(draft, draft.size)
                 if time.time_ns() - stored > min(ANCHOR_AFTER_NS, self._survey.core.cluster.times.gc_grace_s * 1e9 / 8):
                     await self._anchor.hold(draft.base, stored)
                     stored = time.time_ns()
             draft.write(offset, data)
-        await self._store_blocks(draft, attributes.size)
-        _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored)).status)
+        holes += await self._store_blocks(draft, attributes.size)
+        _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored, holes)).status)
 
-    async def _store_blocks(self, draft: Draft, size: int) -> None:
+    async def _store_blocks(self, draft: Draft, size: int) -> int:
+        """Returns how many holes that adds."""
         try:
             version = await draft.store(size, cached=False)
         except OSError as error:
@@ -195,6 +196,7 @@ class _Push:
         self._sent += size - draft.base.size
         draft.begin_at(version)
         self._survey.progress(f"MiB pushed, {self._pushed.files:,} files", self._sent >> 20, self._total >> 20)
+        return draft.more_holes
 
 
 def _expect(status: nfsstat3) -> None:

@@ -226,10 +226,12 @@ class Files:
         return attributes
 
     def with_true_use(self, attributes: fattr3) -> fattr3:
-        """With the space that local contents take, but never none.
+        """With the space that local contents take, and never with none.
 
         tar takes a file without blocks for one hole, although a mapping may hold data that is still to come.
         """
+        if attributes.store == REPLICATED and attributes.size and not attributes.used:
+            return attributes._replace(used=1)
         if attributes.size <= SMALL_BYTES or attributes.store not in (b"", self._contents.identity):
             return attributes
         used = self._contents.used(attributes.fileid)
@@ -373,5 +375,6 @@ def mode_once_written(attributes: fattr3, writer: Credentials) -> int:
 def _with_changes(file: OpenFile, attributes: fattr3) -> fattr3:
     mode = mode_once_written(attributes, file.writer)
     size = file.size
+    used = size if file.replicated is None else min(size, attributes.used + file.replicated.draft.weight)
     ctime = max(attributes.ctime, file.mtime)
-    return attributes._replace(size=size, used=size, mode=mode, mtime=file.mtime, ctime=ctime)
+    return attributes._replace(size=size, used=used, mode=mode, mtime=file.mtime, ctime=ctime)

@@ -13,7 +13,7 @@ from qunfs.blocks.vault import Vault
 from qunfs.delegation.backlog import Entry
 from qunfs.driver.holder import HoldingClient
 from qunfs.nfs.calls import changes_of
-from qunfs.nfs.contents import CONTENTSres
+from qunfs.nfs.contents import CONTENTSres, new_root
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
@@ -74,7 +74,7 @@ class Repeating:
         draft.append(self._vault.seal.open(entry.appended))
         version, batch = await draft.seal()
         changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
-        argument = pack((changes, None, *draft.base, version.root, now_ns))
+        argument = pack((changes, None, *draft.base, *new_root(draft.more_holes, version.root, now_ns)))
         new = Operation(
             old.objects,
             old.types,

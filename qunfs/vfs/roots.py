@@ -161,7 +161,8 @@ class Roots:
             sealed = appended and self._vault.seal.seal(appended)
             service = self._service.through(Queuing(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
-            status, wcc = await service.commit(who, file.object, new, base, version.root, self._files.now_ns())
+            now_ns, holes = self._files.now_ns(), draft.more_holes
+            status, wcc = await service.commit(who, file.object, new, base, version.root, now_ns, None, holes)
         except (NotQueued, OSError):
             return False
         if status is not nfsstat3.NFS3_OK or wcc.after is None:
@@ -194,7 +195,7 @@ class Roots:
         has_time_of_write = new.wrote and new.mtime == file.mtime
         for lost in range(ATTEMPTS):
             asked = self._files.cache.now()
-            base, version = None, Version()
+            base, version, holes = None, Version(), 0
             if size != 0:
                 draft = self.draft_of(file)
                 base = draft.base
@@ -204,10 +205,11 @@ class Roots:
                     if await self.has_moved_on(file, who, base, error):
                         continue
                     raise
+                holes = draft.more_holes
             if has_time_of_write:
                 new = new._replace(mtime=file.mtime, when=new.when and file.mtime)
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
-            update = partial(self._service.commit, who, file.object, new, base, version.root, stored, guard)
+            update = partial(self._service.commit, who, file.object, new, base, version.root, stored, guard, holes)
             send = self._send_appends if file.draft is not None and file.draft.has_appends else self._send
             status, wcc = await send(file, update, version, asked)
             if status is nfsstat3.NFS3_OK:

@@ -40,12 +40,6 @@ DIFFERENCES: Final = (
         only_replicated=True,
     ),
     Difference(
-        "With replicated contents `st_blocks` says what the size needs, also where the file has holes.",
-        "The replicas know the size and not the blocks, and to count those `stat` would have to read the file's tree.",
-        (("truncate", "large_holes"),),
-        only_replicated=True,
-    ),
-    Difference(
         "Reading and writing a fifo does not move its times.",
         "The kernel serves the pipe behind a fifo by itself and tells FUSE nothing of it.",
         (("read_write", "fifo_times"),),

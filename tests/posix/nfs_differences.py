@@ -144,11 +144,6 @@ _OF_ANY_SERVER: Final = (
 
 _OF_OURS: Final = (
     Difference(
-        "`st_blocks` counts holes too.",
-        "The replicas know a file's size and not its blocks.",
-        (("truncate", "large_holes"),),
-    ),
-    Difference(
         "A listing gives `..` the type `DT_UNKNOWN`.",
         "READDIRPLUS leaves out the parent's attributes, which RFC 1813 permits.",
         (("readdir", "entries"),),
