@@ -71,6 +71,7 @@ class KernelPages:
             await self.raise_size(file)
             if not self._kernel.answered(file.object, entry.st_size):
                 entry.attr_timeout = 0
+        self._has_woken(file, thread)
         is_taken = self._has_heard_nothing(file, thread, None)
         self.goes_on(file, thread, entry.st_size if is_taken else None)
         return entry
@@ -85,12 +86,15 @@ class KernelPages:
     def _has_heard_nothing(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
         """Of the kernel, since a thread last went on.  ``otherwise``: the news to go by if that is not known."""
         had = self._kernel.size_of(file.object)
-        news, size = self._threads.get((file.object, thread), (otherwise, None))
-        if news != had.news or had.drops:
-            return False
-        if size is not None:
+        news, _ = self._threads.get((file.object, thread), (otherwise, None))
+        return news == had.news and not had.drops
+
+    def _has_woken(self, file: OpenFile, thread: int) -> None:
+        """A thread makes its next request.  Without news meanwhile, the kernel has taken the size of the last."""
+        _, size = self._threads.get((file.object, thread), (None, None))
+        if size is not None and self._has_heard_nothing(file, thread, None):
+            had = self._kernel.size_of(file.object)
             had.most = max(had.least, size)
-        return True
 
     async def refresh(self, file: OpenFile) -> None:
         """Have the kernel forget all that it has of a file."""
@@ -131,7 +135,7 @@ class KernelPages:
         """A short answer makes the kernel lower its size.  After an error it asks once more."""
         had, thread = self._kernel.size_of(handle.file.object), handle.caller
         news, had.is_read = had.news, True
-        self._has_heard_nothing(handle.file, thread, None)  # it has woken by now
+        self._has_woken(handle.file, thread)
         had.given += 1
         appended = None if handle.file.draft is None else handle.file.draft.appended_from
         waits = appended is not None and appended < offset + size
