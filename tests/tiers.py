@@ -224,6 +224,7 @@ TIERS: Final = {
     "upkeep/test_scrubbing.py": LONG,
     "upkeep/test_scrubbing.py::test_an_emptied_server_is_filled": FULL,
     "upkeep/test_short_grace.py::test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer": LONG,
+    "vfs/test_unsaved.py::test_a_script_that_goes_on_through_the_next_mount": FULL,
     "watching/test_alerts.py": FULL,
     "watching/test_links.py": LONG,
     "watching/test_litter_seen.py": FULL,

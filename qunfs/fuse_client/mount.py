@@ -126,7 +126,7 @@ async def serve(
             async with (
                 gathering(client, mode, contents, store.identity, outbox_of(client, blocks)) as gathered,
                 store.syncing.running(),
-                replicating(blocks, contents) as replication,
+                replicating(blocks, contents, for_mount=True) as replication,
                 nullcontext()
                 if client is None or options.local_locks
                 else locking(
@@ -146,6 +146,7 @@ async def serve(
                     noatime="noatime" in options.flags,
                     top=top,
                 )
+                await operations.recover()
                 if locks is not None:
                     operations.use_locks(locks)
                 if top != ROOT:

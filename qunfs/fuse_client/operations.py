@@ -152,6 +152,10 @@ class QunfsOperations(pyfuse3.Operations):
         locks.attach(self._layer, self._files, self._pages, self._dentries.expire)
         self.locks = MountLocks(locks, self._handles, self._names)
 
+    async def recover(self) -> None:
+        """Before mounting."""
+        await self._layer.recover()
+
     def init(self) -> None:
         self.started.set()
 

@@ -8,8 +8,8 @@ from msgpack import unpackb
 
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects import receipts
-from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
 from qunfs.objects.codes import HOLE_BYTES
+from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.limits import DEFAULT_LIMITS

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.codes import ftype3 as ftype3
-from qunfs.objects.state import blocks_in
 from qunfs.objects.codes import nfsstat3 as nfsstat3
+from qunfs.objects.state import blocks_in
 
 nfs_fh3: TypeAlias = int
 

@@ -17,8 +17,12 @@ PAUSE_MS_MAX: Final = 10_000
 AUTHOR_BITS: Final = 24
 """The first word has the author of a loss's note above its status."""
 
+CUT_SHORT: Final = 0xFF
+"""In place of a status: a mount has ended without the file's last writes.  It keeps the file only from replacing
+another, so that logs are still rotated after a crash."""
+
 _REGULAR: Final = int(ftype3.NF3REG)
-_LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT))
+_LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT), CUT_SHORT)
 
 
 @update(NOTE, fields((Nothing, int), int, int))
@@ -36,15 +40,26 @@ def note(call: Invocation) -> None:
     require_write(attributes, call.credentials)
     word, old_pause_ms = attributes.rdev
     is_alone = word == 0 or word >> 8 == author
-    if loss:
+    if loss == CUT_SHORT:
+        word = word or loss
+    elif loss:
         word = loss | (author << 8 if is_alone else 0)
     elif loss == 0 and (is_alone or author == 0):
         word = 0
     attributes.rdev = (word, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
 
 
-def require_whole(node: Node) -> None:
+def refusal_for(loss: int, replaces: bool) -> nfsstat3:
+    """Of a new name for a file with this note."""
+    if loss == CUT_SHORT:
+        return nfsstat3.NFS3ERR_IO if replaces else nfsstat3.NFS3_OK
+    return nfsstat3(loss)
+
+
+def require_whole(node: Node, replaces: bool = False) -> None:
     """Refuse with the reason of a file's loss: it gets no new name."""
     loss = node.attributes.rdev[0] & 0xFF
     if loss and node.attributes.type == _REGULAR:
-        raise Refusal(nfsstat3(loss))
+        status = refusal_for(loss, replaces)
+        if status is not nfsstat3.NFS3_OK:
+            raise Refusal(status)

@@ -50,9 +50,9 @@ def rename(call: Invocation) -> tuple[int, int]:
     replaced = None if other is None else call.node(other.obj)
     _check(call, want, source, target, moved, replaced)
     if replaced is not None or not want.to_name.startswith(HIDDEN):
-        require_whole(moved)
+        require_whole(moved, replaced is not None)
     if replaced is not None and want.flags == EXCHANGE:
-        require_whole(replaced)
+        require_whole(replaced, True)
     if (other is None or replaced is None) and target is source:
         source.rename(want.from_name, entry, want.to_name)
     elif other is None or replaced is None:

@@ -56,7 +56,7 @@ class Announcing:
         if (file := self._files.find(obj)) is not None and file.needs_report:
             with self._files.using(obj):
                 await self._layer.report(file)
-        await self._notes.require_whole(obj, who)
+        await self._notes.require_whole(obj, who, replaces)
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
         """fsync(2) of a directory: the same for the files that it ``covers``.  One that fails keeps no other back.

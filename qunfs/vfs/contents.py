@@ -5,6 +5,7 @@
     FOLDER/store           the UUID; also the lock that keeps a second mount out
     FOLDER/cluster.id      whose it is: see belonging.py
     FOLDER/power.json      when it has lost power: see power_cuts.py
+    FOLDER/unsaved         replicated files with writes in memory: see unsaved.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
     FOLDER/spare/removed-ID  the contents of a removed object that the kernel may still ask for

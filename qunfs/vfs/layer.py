@@ -93,7 +93,8 @@ class FileLayer:
                 state.draft.go_back(state.queued)
                 state.queued = None
                 if not file.dirty:  # or a commit that waits behind this one takes them along
-                    file.note_change(file.writer, self._files.now_ns())
+                    assert isinstance(self._contents, ReplicatedContents)
+                    self._contents.note_change(file, file.writer)
                 return
             file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
         self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
@@ -103,6 +104,11 @@ class FileLayer:
     async def _note_unstored(self, obj: int, who: Credentials, error: Exception) -> None:
         if self._files.losses.has(obj):
             await self._notes.leave(obj, who, error)
+
+    async def recover(self) -> None:
+        """Before the first request: see to the writes that the last mount has taken with it."""
+        if self._replication is not None and self._replication.unsaved is not None:
+            await self._notes.take_over(self._replication.unsaved)
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""

@@ -12,13 +12,15 @@ from qunfs.base.recent import remember
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.objects.notes import AUTHOR_BITS
+from qunfs.objects.notes import AUTHOR_BITS, CUT_SHORT, refusal_for
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.gathering import RECOVER_S
 from qunfs.vfs.losses import FILES_MAX, errno_for, tell_refusal
+from qunfs.vfs.unsaved import Left, Unsaved
 
 log = logging.getLogger(__name__)
 
@@ -62,6 +64,32 @@ class LossNotes:
             await trio.sleep(_RETRY_S)
         self._waiting.discard(obj)
 
+    async def take_over(self, unsaved: Unsaved) -> None:
+        """Before mounting: note what the last mount has lost.  Where that fails, this one refuses by itself."""
+        waiting = {left.obj for left in unsaved.left}
+
+        async def note(left: Left) -> None:
+            if await self._note_left(left):
+                waiting.remove(left.obj)
+                unsaved.drop(left.obj)
+
+        with trio.move_on_after(RECOVER_S):
+            async with trio.open_nursery() as nursery:
+                for left in unsaved.left:
+                    nursery.start_soon(note, left)
+        for obj in waiting:
+            self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
+
+    async def _note_left(self, left: Left) -> bool:
+        try:
+            attributes = (await self._service.getattr(left.writer, left.obj)).obj_attributes
+        except QunfsError:
+            return False
+        if attributes is None or attributes.mtime > left.mtime_max:
+            return True
+        log.warning("object %x: the last mount ended before it had stored the file's last writes: lost", left.obj)
+        return await self._set(left.obj, left.writer, CUT_SHORT, 0)
+
     async def take_back(self, obj: int) -> None:
         """All that a note of its own stands for is stored by now."""
         await self._set(obj, self.own[obj], 0, self._author)
@@ -86,12 +114,12 @@ class LossNotes:
         self._files.learn(attributes, asked)
         if not loss:
             self.own.pop(obj, None)
-        elif status is nfsstat3.NFS3_OK:
+        elif author and status is nfsstat3.NFS3_OK:
             self._files.losses.noted(obj)
             remember(self.own, obj, who, FILES_MAX)
         return status is not nfsstat3.NFS3ERR_NOSPC
 
-    async def require_whole(self, obj: int, who: Credentials) -> None:
+    async def require_whole(self, obj: int, who: Credentials, replaces: bool) -> None:
         """Raise the reason of a loss here, of which the replicas may not know.  Others are for them to refuse."""
         losses = self._files.losses
         if losses.is_noted(obj):
@@ -99,5 +127,5 @@ class LossNotes:
             if attributes is not None and not attributes.loss and losses.is_noted(obj):  # another mount has emptied it
                 losses.forget(obj)
         losses.require_whole(obj)
-        if (cached := self._files.cached(obj)) is not None and cached[0].loss:
-            tell_refusal(obj, nfsstat3(cached[0].loss).name)
+        if (cached := self._files.cached(obj)) is not None and (status := refusal_for(cached[0].loss, replaces)):
+            tell_refusal(obj, status.name)

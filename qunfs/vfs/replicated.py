@@ -65,6 +65,9 @@ class ReplicatedContents:
             replication.vault.unstored = files.gathering.outbox.find
         self._files, self._reports, self._local, self._kernel = files, reports, local, files.kernel
         files.stores.add(REPLICATED)
+        self._unsaved = replication.unsaved
+        if self._unsaved is not None:
+            files.on_gone.append(self._unsaved.drop)
         self._roots = Roots(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self.space: Final = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
@@ -151,8 +154,15 @@ class ReplicatedContents:
         else:
             draft.write(offset, data)
         self._held += draft.held
-        file.note_change(handle.credentials, self._files.now_ns())
+        self.note_change(file, handle.credentials)
         return len(data)
+
+    def note_change(self, file: OpenFile, writer: Credentials) -> None:
+        """Its draft has writes."""
+        was_dirty = file.dirty
+        file.note_change(writer, self._files.now_ns())
+        if not (was_dirty or file.removed or self._unsaved is None):
+            self._unsaved.add(file.object, max(file.mtime - 1, file.known.mtime), writer)
 
     async def prepare_write(self, handle: Handle) -> None:
         """Keep memory in bounds."""
@@ -241,6 +251,8 @@ class ReplicatedContents:
                 await self._roots.commit(file, new, who, guard)
         except StatusError as error:
             self._raise_unless_removed(file, error)
+        if self._unsaved is not None:
+            self._unsaved.drop(file.object)
 
     def _raise_unless_removed(self, file: OpenFile, error: StatusError) -> None:
         """What is open here lives on when it is removed elsewhere."""

@@ -17,6 +17,7 @@ from qunfs.cluster.times import DEFAULT_TIMES
 from qunfs.driver.holder import HoldingClient
 from qunfs.vfs.outbox import Outbox
 from qunfs.vfs.space import Gauge
+from qunfs.vfs.unsaved import Unsaved
 
 Room = Callable[[], tuple[int, int] | None]
 """The total and the free bytes for contents, if known."""
@@ -48,6 +49,7 @@ class Replication:
     may_write: Callable[[], bool] = lambda: True
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
     gauge: Gauge | None = None
+    unsaved: Unsaved | None = None
 
     def statvfs(self, local: os.statvfs_result) -> os.statvfs_result:
         """The figures of the local disk, with the block servers' bytes in place of its own."""
@@ -67,14 +69,22 @@ def outbox_of(client: HoldingClient | None, access: BlockAccess | None) -> Outbo
 
 
 @contextlib.asynccontextmanager
-async def replicating(access: BlockAccess | None, folder: Path) -> AsyncIterator[Replication | None]:
-    """With the cache in a contents folder; None where contents are local."""
+async def replicating(
+    access: BlockAccess | None, folder: Path, *, for_mount: bool = False
+) -> AsyncIterator[Replication | None]:
+    """With the cache in a contents folder; None where contents are local.
+
+    Only a mount lists its unsaved files: NFS clients send their writes again.
+    """
     if access is None:
         yield None
         return
     buffers.keep_freed()
-    with contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache:
+    with (
+        contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache,
+        contextlib.closing(Unsaved(folder)) if for_mount else contextlib.nullcontext() as unsaved,
+    ):
         async with trio.open_nursery() as nursery:
             vault = Vault(access.servers, access.seal, cache, access.for_shortening)
-            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s, access.gauge)
+            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved)
             nursery.cancel_scope.cancel()

@@ -22,6 +22,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.replication import Replication
+from qunfs.vfs.unsaved import Unsaved
 from tests.fuse.namespace import new_core
 
 SEAL = Seal(bytes(range(32)))
@@ -113,7 +114,8 @@ async def mount(tmp_path, nursery, blocks):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
             vault = Vault(blocks, SEAL, for_shortening=blocks.for_shortening)
-            replication = Replication(vault, lambda: None, nursery, grace_s=lambda: grace_s, gauge=blocks)
+            unsaved = stack.enter_context(contextlib.closing(Unsaved(store.folder)))
+            replication = Replication(vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved)
             return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 
         yield make

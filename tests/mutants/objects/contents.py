@@ -108,3 +108,13 @@ def lost_files_are_renamed() -> None:
 def lost_files_are_linked() -> None:
     """Another mount announces it under a new name."""
     returns(notes.require_whole, None, inside=naming.link)
+
+
+@mutant(
+    "a file that a killed mount has cut short replaces no other",
+    WHERE,
+    "tests/vfs/test_unsaved.py::test_it_may_move_but_not_replace_until_it_is_emptied",
+)
+def cut_files_replace_others() -> None:
+    """A script that goes on through the next mount empties its configuration."""
+    wrap(notes.refusal_for, lambda real, loss, _: real(loss, False))

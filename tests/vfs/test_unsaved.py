@@ -1,0 +1,138 @@
+"""A file whose last writes a killed mount has taken with it replaces no other."""
+
+import errno
+import os
+import signal
+
+import pytest
+import trio
+
+from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.vfs import loss_notes, unsaved
+from qunfs.vfs.unsaved import Left, Unsaved
+from tests.contents import machines
+from tests.contents.conftest import ALICE, SUPERUSER
+from tests.fuse.conftest import refused
+from tests.support.programs import skip_without_fuse
+
+
+async def writing(one):
+    """A good file, and a draft of its next version."""
+    await one.put(await one.create(b"conf"), b"old")
+    handle = await one.open(await one.create(b"tmp"))
+    await one.write(handle, 0, b"new")
+    return handle
+
+
+async def after(killed, mount):
+    successor = mount(store=killed.store)
+    await successor.io.recover()
+    return successor
+
+
+async def rename(one, name, to, flags=0):
+    return (await one.service.rename(SUPERUSER, ROOT, name, ROOT, to, flags)).status
+
+
+async def test_it_may_move_but_not_replace_until_it_is_emptied(mount):
+    obj, other = (await writing(one := mount())).file.object, mount()
+    await after(one, mount)
+    assert not Unsaved(one.store.folder).left
+    assert await rename(other, b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
+    assert await rename(other, b"conf", b"tmp", RENAME_EXCHANGE) is nfsstat3.NFS3ERR_IO
+    assert await rename(other, b"tmp", b"tmp.1") is nfsstat3.NFS3_OK
+    await other.put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
+    assert await rename(other, b"tmp.1", b"conf") is nfsstat3.NFS3ERR_IO
+    await other.put(obj, b"whole", flags=os.O_WRONLY | os.O_TRUNC)
+    assert await rename(other, b"tmp.1", b"conf") is nfsstat3.NFS3_OK
+
+
+@pytest.mark.parametrize("how", ["synced", "with an old time", "rewritten by another"])
+async def test_a_whole_file_is_left_alone(mount, how):
+    handle = await writing(one := mount())
+    if how == "synced":
+        await one.io.fsync(handle)
+    elif how == "with an old time":
+        await one.io.set_with_changes(handle.file, sattr3(mtime=1), ALICE)
+    else:
+        one.core.state.now += 10**9
+        await mount().put(handle.file.object, b"whole", flags=os.O_WRONLY | os.O_TRUNC)
+    assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3_OK
+
+
+async def test_writes_after_a_commit_count_again(mount):
+    await (one := mount()).io.fsync(handle := await writing(one))
+    await one.write(handle, 3, b"rest")
+    assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
+
+
+async def test_a_stronger_note_stays(mount, blocks):
+    handle, blocks.is_full = await writing(one := mount()), True
+    with refused(errno.ENOSPC):
+        await one.io.release(handle)
+    assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC
+
+
+async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_list(mount, monkeypatch):
+    monkeypatch.setattr(loss_notes, "RECOVER_S", 0)
+    obj = (await writing(one := mount())).file.object
+    successor = mount(store=one.store)
+
+    async def never(*_):
+        await trio.sleep_forever()
+
+    successor.service.getattr = never
+    await successor.io.recover()
+    with refused(errno.EIO):
+        await successor.io.before_naming(ALICE, obj, True)
+    assert [left.obj for left in Unsaved(one.store.folder).left] == [obj]
+
+
+def test_places_are_used_again_and_the_list_grows_beyond_the_reserved_ones(tmp_path):
+    for first in (1, 2001):
+        listed = Unsaved(tmp_path)
+        for left in listed.left[::2]:
+            listed.drop(left.obj)
+        for obj in range(first, first + 2000):
+            listed.add(obj, -obj, ALICE)
+        listed.close()
+    expected = [Left(obj, -obj, ALICE) for obj in (*range(1, 2000, 2), *range(2001, 4001))]
+    assert sorted(Unsaved(tmp_path).left) == expected
+    assert (tmp_path / "unsaved").stat().st_size == 64 + 24 * 3000
+
+
+def test_the_format_stays_and_ends_with_the_machine_s_run(tmp_path, monkeypatch):
+    line = b"qunfs unsaved 1 a-boot".ljust(63) + b"\n"
+    (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 0000000000000009 000003e8 000003e8 00"))
+    monkeypatch.setattr(unsaved, "boot_id", lambda: "a-boot")
+    assert Unsaved(tmp_path).left == [Left(7, 9, ALICE)]
+    monkeypatch.setattr(unsaved, "boot_id", lambda: "another")
+    assert Unsaved(tmp_path).left == []
+
+
+def test_a_disk_that_fails_costs_one_warning(tmp_path, caplog):
+    listed = Unsaved(tmp_path / "missing")
+    listed.add(1, 2, ALICE)
+    listed.close()
+    assert len(caplog.records) == 1
+
+
+@pytest.mark.parametrize("options", ["", "writeback"])
+def test_a_script_that_goes_on_through_the_next_mount(options):
+    skip_without_fuse()
+    with machines.running(0) as site, site.mounted(0, options) as m:
+        (m / "conf").write_text("old")
+        fd = os.open(m / "tmp", os.O_WRONLY | os.O_CREAT)
+        os.write(fd, b"new")
+        site.end(m, signal.SIGKILL)
+        with pytest.raises(OSError, match=r"not connected|connection abort"):
+            os.close(fd)
+        machines.run("umount", "-l", m)
+        site.mount(0, options)
+        with refused(errno.EIO):
+            (m / "tmp").rename(m / "conf")
+        assert (m / "conf").read_text() == "old"
+        (m / "tmp").write_text("new")
+        (m / "tmp").rename(m / "conf")
+        assert (m / "conf").read_text() == "new"
