@@ -19,7 +19,7 @@ AUTHOR_BITS: Final = 24
 
 CUT_SHORT: Final = 0xFF
 """In place of a status: a mount has ended without the file's last writes.  It keeps the file only from replacing
-another, so that logs are still rotated after a crash."""
+another, so that logrotate goes on after a crash."""
 
 _REGULAR: Final = int(ftype3.NF3REG)
 _LOSSES: Final = (0, int(nfsstat3.NFS3ERR_IO), int(nfsstat3.NFS3ERR_NOSPC), int(nfsstat3.NFS3ERR_DQUOT), CUT_SHORT)

@@ -215,7 +215,7 @@ class Files:
                 attributes = file.attributes
             if file.removed:
                 size = file.size
-                attributes = attributes._replace(size=size, used=size)
+                attributes = attributes._replace(size=size, used=_used(file, attributes, size))
             if file.dirty and self._has_contents(file, attributes):
                 attributes = _with_changes(file, attributes)
         if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
@@ -272,7 +272,7 @@ class Files:
             if not self._has_contents(file, file.attributes):  # nobody sees the old ones again
                 file.lose_contents()
                 size = file.attributes.size
-            file.attributes = file.attributes._replace(nlink=0, size=size, used=size)
+            file.attributes = file.attributes._replace(nlink=0, size=size, used=_used(file, file.attributes, size))
             file.local.loaded = file.removed = True
             file.at_removal = None if attributes.nlink else attributes
         file.doubted = False
@@ -375,6 +375,10 @@ def mode_once_written(attributes: fattr3, writer: Credentials) -> int:
 def _with_changes(file: OpenFile, attributes: fattr3) -> fattr3:
     mode = mode_once_written(attributes, file.writer)
     size = file.size
-    used = size if file.replicated is None else min(size, attributes.used + file.replicated.draft.weight)
     ctime = max(attributes.ctime, file.mtime)
-    return attributes._replace(size=size, used=used, mode=mode, mtime=file.mtime, ctime=ctime)
+    return attributes._replace(size=size, used=_used(file, attributes, size), mode=mode, mtime=file.mtime, ctime=ctime)
+
+
+def _used(file: OpenFile, attributes: fattr3, size: int) -> int:
+    """At most, with what is not committed."""
+    return size if file.replicated is None else min(size, attributes.used + file.replicated.draft.weight)

@@ -73,7 +73,8 @@ class FileLayer:
             store.syncing.report = self._report_local
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._take_over_if_empty = TakingOver(store, files, self._contents, self._truncate).if_empty
-        self._notes = LossNotes(service, files, None if replication is None else replication.nursery)
+        nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
+        self._notes = LossNotes(service, files, nursery, unsaved)
         self._announcing = announcing = Announcing(store, files, self, self._notes)
         self.sync_all, self.watch_pages, self.note_loss = announcing.sync_all, announcing.watch_pages, self._notes.leave
         self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
@@ -107,8 +108,7 @@ class FileLayer:
 
     async def recover(self) -> None:
         """Before the first request: see to the writes that the last mount has taken with it."""
-        if self._replication is not None and self._replication.unsaved is not None:
-            await self._notes.take_over(self._replication.unsaved)
+        await self._notes.take_over()
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""

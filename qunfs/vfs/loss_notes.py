@@ -20,7 +20,7 @@ from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import RECOVER_S
 from qunfs.vfs.losses import FILES_MAX, errno_for, tell_refusal
-from qunfs.vfs.unsaved import Left, Unsaved
+from qunfs.vfs.unsaved import Unsaved
 
 log = logging.getLogger(__name__)
 
@@ -37,9 +37,11 @@ _OVERTAKEN: Final = GONE | {nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_NOT_SYNC}
 class LossNotes:
     """Of one file layer."""
 
-    def __init__(self, service: MetadataService, files: Files, nursery: trio.Nursery | None) -> None:
+    def __init__(
+        self, service: MetadataService, files: Files, nursery: trio.Nursery | None, unsaved: Unsaved | None = None
+    ) -> None:
         """In the ``nursery`` it waits for replicas that are away."""
-        self._service, self._files, self._nursery = service, files, nursery
+        self._service, self._files, self._nursery, self._unsaved = service, files, nursery, unsaved
         self.own: Final[OrderedDict[int, Credentials]] = OrderedDict()
         """Files that were given a note here, and in whose name."""
         self._author = 1 + secrets.randbelow((1 << AUTHOR_BITS) - 1)
@@ -64,31 +66,18 @@ class LossNotes:
             await trio.sleep(_RETRY_S)
         self._waiting.discard(obj)
 
-    async def take_over(self, unsaved: Unsaved) -> None:
-        """Before mounting: note what the last mount has lost.  Where that fails, this one refuses by itself."""
-        waiting = {left.obj for left in unsaved.left}
+    async def take_over(self) -> None:
+        """Before mounting: note what the last mount has lost.  Where that fails, this one refuses by itself.
 
-        async def note(left: Left) -> None:
-            if await self._note_left(left):
-                waiting.remove(left.obj)
-                unsaved.drop(left.obj)
-
+        Others may have written such a file anew, but nothing tells that from an append to what is cut short.
+        """
+        left = {} if self._unsaved is None else self._unsaved.left
         with trio.move_on_after(RECOVER_S):
-            async with trio.open_nursery() as nursery:
-                for left in unsaved.left:
-                    nursery.start_soon(note, left)
-        for obj in waiting:
+            for obj, writer in list(left.items()):
+                log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
+                await self._set(obj, writer, CUT_SHORT, 0)
+        for obj in left:
             self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
-
-    async def _note_left(self, left: Left) -> bool:
-        try:
-            attributes = (await self._service.getattr(left.writer, left.obj)).obj_attributes
-        except QunfsError:
-            return False
-        if attributes is None or attributes.mtime > left.mtime_max:
-            return True
-        log.warning("object %x: the last mount ended before it had stored the file's last writes: lost", left.obj)
-        return await self._set(left.obj, left.writer, CUT_SHORT, 0)
 
     async def take_back(self, obj: int) -> None:
         """All that a note of its own stands for is stored by now."""
@@ -117,6 +106,8 @@ class LossNotes:
         elif author and status is nfsstat3.NFS3_OK:
             self._files.losses.noted(obj)
             remember(self.own, obj, who, FILES_MAX)
+        if loss and self._unsaved is not None and (status is nfsstat3.NFS3_OK or status in GONE):
+            self._unsaved.drop(obj)
         return status is not nfsstat3.NFS3ERR_NOSPC
 
     async def require_whole(self, obj: int, who: Credentials, replaces: bool) -> None:

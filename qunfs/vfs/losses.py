@@ -92,7 +92,7 @@ class Losses:
 
 def tell_refusal(obj: int, reason: object) -> None:
     """Log why a rename or link of such a file fails."""
-    log.warning("object %x has lost bytes (%s) and gets no new name: write it anew, or copy it", obj, reason)
+    log.warning("object %x has lost bytes (%s) and cannot get that name: write it anew, or copy it", obj, reason)
 
 
 def joined(ranges: Iterable[Range]) -> list[Range]:

@@ -159,10 +159,9 @@ class ReplicatedContents:
 
     def note_change(self, file: OpenFile, writer: Credentials) -> None:
         """Its draft has writes."""
-        was_dirty = file.dirty
         file.note_change(writer, self._files.now_ns())
-        if not (was_dirty or file.removed or self._unsaved is None):
-            self._unsaved.add(file.object, max(file.mtime - 1, file.known.mtime), writer)
+        if self._unsaved is not None and not file.removed:
+            self._unsaved.add(file.object, writer)
 
     async def prepare_write(self, handle: Handle) -> None:
         """Keep memory in bounds."""
@@ -283,8 +282,9 @@ class ReplicatedContents:
 
 async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
     """A file without a name has its root here alone."""
+    used = min(size, file.known.used + draft.weight)
     draft.begin_at(await draft.store(size))
-    file.attributes = file.known._replace(size=size, used=size)
+    file.attributes = file.known._replace(size=size, used=used)
 
 
 def _require_size(size: int) -> None:

@@ -3,7 +3,7 @@
 ::
 
     qunfs unsaved 1 BOOT        a line, filled up to 64 bytes: the format and the machine's boot id
-    object, time, user, group   again and again; object 0 is a free place
+    object, user, group         again and again; object 0 is a free place
 
 If the mount is killed, a shell that has not heard close(2) fail may go on through the next one.  That mount learns here
 what was lost (loss_notes.py).  The file is never synced, because no such shell outlives a restart of the machine.
@@ -14,7 +14,7 @@ import logging
 import os
 import struct
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from qunfs.base.paths import give_to_owner
 from qunfs.protocol.model.operation import Credentials
@@ -25,19 +25,10 @@ log = logging.getLogger(__name__)
 
 NAME: Final = "unsaved"
 _HEAD_BYTES: Final = 64
-_PLACE: Final = struct.Struct(">QqII")
+_PLACE: Final = struct.Struct(">QII")
 _FREE: Final = bytes(_PLACE.size)
 _RESERVED: Final = 1024
 """Places that are written at the start, so that a disk which fills up later still has them."""
-
-
-class Left(NamedTuple):
-    """A file whose writes the last mount did not commit."""
-
-    obj: int
-    mtime_max: int
-    """It has a later mtime if anybody has committed since."""
-    writer: Credentials
 
 
 class Unsaved:
@@ -48,8 +39,8 @@ class Unsaved:
         self._places: dict[int, int] = {}
         self._free: list[int] = []
         self._has_failed = False
-        self.left: Final[list[Left]] = []
-        """They stay in the file until they are dropped."""
+        self.left: Final[dict[int, Credentials]] = {}
+        """Those of the last mount and their writers, until they are dropped."""
         try:
             self._fd = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             give_to_owner(self._path)
@@ -64,24 +55,25 @@ class Unsaved:
             os.ftruncate(self._fd, 0)
             os.pwrite(self._fd, head + _FREE * _RESERVED, 0)
         for place in reversed(range((len(old) - _HEAD_BYTES) // _PLACE.size)):
-            obj, mtime_max, uid, gid = _PLACE.unpack_from(old, _offset(place))
+            obj, uid, gid = _PLACE.unpack_from(old, _offset(place))
             if obj and obj not in self._places:
                 self._places[obj] = place
-                self.left.append(Left(obj, mtime_max, Credentials(uid, gid)))
+                self.left[obj] = Credentials(uid, gid)
             else:
                 self._free.append(place)
 
-    def add(self, obj: int, mtime_max: int, writer: Credentials) -> None:
-        """Before a file's first uncommitted write is acknowledged."""
+    def add(self, obj: int, writer: Credentials) -> None:
+        """Before a write is acknowledged."""
         if obj not in self._places:
             if len(self._places) >= FILES_MAX:
                 self.drop(next(iter(self._places)))
             self._places[obj] = self._free.pop() if self._free else len(self._places)
-        self._write(self._places[obj], _PLACE.pack(obj, mtime_max, writer.uid, writer.gid))
+            self._write(self._places[obj], _PLACE.pack(obj, writer.uid, writer.gid))
 
     def drop(self, obj: int) -> None:
-        """Its writes are committed, or it is no more."""
+        """Its writes are committed, the replicas know of their loss, or it is no more."""
         if (place := self._places.pop(obj, None)) is not None:
+            self.left.pop(obj, None)
             self._free.append(place)
             self._write(place, _FREE)
 

@@ -70,6 +70,15 @@ async def test_every_mount_sees_the_space_of_writes_that_were_merged(mount):
     assert ((await seen(one, obj)).used, (await seen(one, obj)).holes) == (BLOCK_BYTES, 3)
 
 
+async def test_a_removed_file_keeps_its_holes(mount):
+    one = mount()
+    await cut(one, obj := await one.create(), 100 * BLOCK_BYTES)
+    await one.put(obj, b"x")
+    file = (await one.open(obj)).file
+    one.files.removed(obj, file.known)
+    assert one.files.seen_here(file.known).used == BLOCK_BYTES
+
+
 @pytest.mark.parametrize("replicated", [True, False])
 async def test_emptying_ends_the_count(mount, replicated):
     one, other = mount(), mount(replicated)

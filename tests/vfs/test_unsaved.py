@@ -3,14 +3,16 @@
 import errno
 import os
 import signal
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
 from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationRefused
 from qunfs.vfs import loss_notes, unsaved
-from qunfs.vfs.unsaved import Left, Unsaved
+from qunfs.vfs.unsaved import Unsaved
 from tests.contents import machines
 from tests.contents.conftest import ALICE, SUPERUSER
 from tests.fuse.conftest import refused
@@ -48,17 +50,34 @@ async def test_it_may_move_but_not_replace_until_it_is_emptied(mount):
     assert await rename(other, b"tmp.1", b"conf") is nfsstat3.NFS3_OK
 
 
-@pytest.mark.parametrize("how", ["synced", "with an old time", "rewritten by another"])
-async def test_a_whole_file_is_left_alone(mount, how):
+@pytest.mark.parametrize("how", ["synced", "with a time", "failed, and rewritten by another"])
+async def test_a_whole_file_is_left_alone(mount, blocks, how):
     handle = await writing(one := mount())
     if how == "synced":
         await one.io.fsync(handle)
-    elif how == "with an old time":
+    elif how == "with a time":
         await one.io.set_with_changes(handle.file, sattr3(mtime=1), ALICE)
     else:
-        one.core.state.now += 10**9
+        blocks.is_full = True
+        with refused(errno.ENOSPC):
+            await one.io.release(handle)
+        blocks.is_full = False
         await mount().put(handle.file.object, b"whole", flags=os.O_WRONLY | os.O_TRUNC)
     assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3_OK
+
+
+async def test_an_append_of_another_mount_does_not_make_it_whole(mount):
+    obj = (await writing(one := mount())).file.object
+    await mount().put(obj, b"more", flags=os.O_WRONLY | os.O_APPEND)
+    assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
+
+
+async def test_a_mount_that_may_not_write_leaves_the_list_to_the_next(mount):
+    await writing(one := mount())
+    guest = mount(store=one.store)
+    guest.service.note = AsyncMock(side_effect=OperationRefused("read-only"))
+    await guest.io.recover()
+    assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
 
 
 async def test_writes_after_a_commit_count_again(mount):
@@ -79,41 +98,41 @@ async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_l
     obj = (await writing(one := mount())).file.object
     successor = mount(store=one.store)
 
-    async def never(*_):
+    async def never(*_, **__):
         await trio.sleep_forever()
 
-    successor.service.getattr = never
+    successor.service.note = never
     await successor.io.recover()
     with refused(errno.EIO):
         await successor.io.before_naming(ALICE, obj, True)
-    assert [left.obj for left in Unsaved(one.store.folder).left] == [obj]
+    assert Unsaved(one.store.folder).left == {obj: ALICE}
 
 
 def test_places_are_used_again_and_the_list_grows_beyond_the_reserved_ones(tmp_path):
     for first in (1, 2001):
         listed = Unsaved(tmp_path)
-        for left in listed.left[::2]:
-            listed.drop(left.obj)
+        for obj in list(listed.left)[::2]:
+            listed.drop(obj)
         for obj in range(first, first + 2000):
-            listed.add(obj, -obj, ALICE)
+            listed.add(obj, ALICE)
         listed.close()
-    expected = [Left(obj, -obj, ALICE) for obj in (*range(1, 2000, 2), *range(2001, 4001))]
+    expected = [*range(1, 2000, 2), *range(2001, 4001)]
     assert sorted(Unsaved(tmp_path).left) == expected
-    assert (tmp_path / "unsaved").stat().st_size == 64 + 24 * 3000
+    assert (tmp_path / "unsaved").stat().st_size == 64 + 16 * 3000
 
 
 def test_the_format_stays_and_ends_with_the_machine_s_run(tmp_path, monkeypatch):
     line = b"qunfs unsaved 1 a-boot".ljust(63) + b"\n"
-    (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 0000000000000009 000003e8 000003e8 00"))
+    (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 000003e8 000003e8 00"))
     monkeypatch.setattr(unsaved, "boot_id", lambda: "a-boot")
-    assert Unsaved(tmp_path).left == [Left(7, 9, ALICE)]
+    assert Unsaved(tmp_path).left == {7: ALICE}
     monkeypatch.setattr(unsaved, "boot_id", lambda: "another")
-    assert Unsaved(tmp_path).left == []
+    assert Unsaved(tmp_path).left == {}
 
 
 def test_a_disk_that_fails_costs_one_warning(tmp_path, caplog):
     listed = Unsaved(tmp_path / "missing")
-    listed.add(1, 2, ALICE)
+    listed.add(1, ALICE)
     listed.close()
     assert len(caplog.records) == 1
 
