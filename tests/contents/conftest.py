@@ -110,11 +110,11 @@ async def mount(tmp_path, nursery, blocks):
     core, numbers = new_core(), iter(range(2, 100))
     with contextlib.ExitStack() as stack:
 
-        def make(replicated=True, store=None, grace_s=86400, has_kernel=True):
+        def make(replicated=True, store=None, grace_s=86400, has_kernel=True, lists_unsaved=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
             vault = Vault(blocks, SEAL, for_shortening=blocks.for_shortening)
-            unsaved = stack.enter_context(contextlib.closing(Unsaved(store.folder)))
+            unsaved = stack.enter_context(contextlib.closing(Unsaved(store.folder))) if lists_unsaved else None
             replication = Replication(vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved)
             return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 

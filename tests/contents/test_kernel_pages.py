@@ -130,7 +130,8 @@ async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(
 
 @pytest.mark.parametrize("cause", ["memory", "reader"])
 async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
-    one, part, sizes = mount(), bytes(FULL_BYTES), set()
+    one = mount(lists_unsaved=False)  # its writes would count as the program's, whose thread it shares here
+    part, sizes = bytes(FULL_BYTES), set()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
     monkeypatch.setattr(appending, "NEXT_PART_S", 1000)
