@@ -37,6 +37,8 @@ class Desk:
             qunfs client add /srv/c reader --rights ro || test -d /srv/c/clients/reader
             tar -cC /srv c | ssh servers 'tar -xC /srv; qunfs up /srv/c'
             rm -r /srv/c/servers
+            mkdir /srv/dev; mount -t tmpfs none /srv/dev  # a device for all users, whatever this machine's allows
+            mknod -m 666 /srv/dev/fuse c 10 229; mount --bind /srv/dev/fuse /dev/fuse
             mkdir /srv/tmp /mnt/m; qunfs mount /srv/c /mnt/m -o attr_timeout=0,entry_timeout=0
             mkdir /mnt/m/work; echo mine >/mnt/m/work/1
         """)
