@@ -3,7 +3,7 @@
 As in holes.py, a block that a piece touches is data.  Only nodes that differ are read.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from qunfs.blocks import tree
@@ -23,7 +23,7 @@ class _TooMany(Exception):
     """Of nodes."""
 
 
-async def filled_by_piece(batch: Batch, old: bytes, touched: Iterable[int]) -> int:
+async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) -> int:
     """The new root is the old one with a piece over these blocks."""
     if not touched:
         return 0

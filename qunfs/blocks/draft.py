@@ -13,6 +13,7 @@ from qunfs.blocks import counting, holes, pieces, tree
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
 from qunfs.blocks.vault import Batch, Vault, without_zeros
+from qunfs.objects.state import blocks_in
 
 _FETCHED_TOGETHER: Final = 32
 _RANGE_BYTES: Final = 128
@@ -190,7 +191,7 @@ class Draft:
             filled = await counting.filled_by_tree(batch, base.root, root)
         else:
             filled = await counting.filled_by_piece(batch, base.root, written)
-        self.more_holes = -(-size // BLOCK_BYTES) + -base.size // BLOCK_BYTES - filled
+        self.more_holes = blocks_in(size) - blocks_in(base.size) - filled
         return Version(root, size), batch
 
     async def _on_top(self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int) -> bytes | None:
