@@ -9,9 +9,10 @@ from qunfs.blocks import counting, tree
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Batch, Vault
-from qunfs.dump.lines import as_argument
+from qunfs.dump.lines import Item, Name, as_argument, pack_line, parse_line
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
+from qunfs.objects.ids import ROOT
 from qunfs.objects.loading import parse_attributes
 from qunfs.objects.state import Attributes, blocks_in, unpack_attributes
 from tests.contents.conftest import ALICE, SEAL
@@ -58,6 +59,7 @@ async def test_every_mount_sees_the_space_of_writes_that_were_merged(mount):
     one, other = mount(), mount()
     await cut(one, obj := await one.create(), 100 * BLOCK_BYTES + 1)
     assert (await seen(other, obj)).used == 0
+    assert other.files.with_true_use(await seen(other, obj)).used == 1, "or tar takes it all for a hole"
     handle = await one.open(obj)
     await one.write(handle, 3 * BLOCK_BYTES, os.urandom(2 * BLOCK_BYTES))
     assert 2 * BLOCK_BYTES <= one.files.seen_here(handle.file.known).used < 3 * BLOCK_BYTES
@@ -125,3 +127,5 @@ async def test_the_count_is_in_the_row_and_in_a_dump(mount):
     row = Attributes(1, 0o644, 1, 0, 0, 9 * BLOCK_BYTES, (0, 0), 0, 0, 0, REPLICATED, 0, 9).pack()
     assert parse_attributes(obj, as_argument(unpack_attributes(row)), b"").pack() == row
     assert unpack_attributes(row).holes == 9
+    line = pack_line(Name(ROOT, b"f", 3, obj, 1, Item(unpack_attributes(row))))
+    assert parse_line(line).item.attributes.pack() == row

@@ -280,3 +280,11 @@ def test_no_mount_renames_a_file_whose_blocks_were_refused(site, holder, other, 
         with pytest.raises(OSError, match=r"No space|Input/output"):
             (view / "tmp").rename(view / "conf")
         assert (view / "conf").read_text() == "old"
+
+
+def test_queued_commits_count_holes(other, here):
+    with (here / "sparse").open("wb") as file:
+        file.seek(8 << 20)
+        file.write(b"end")
+    fsync(here)
+    assert other.view(here / "sparse").stat().st_blocks * 512 == 256 << 10

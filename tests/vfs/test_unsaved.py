@@ -93,6 +93,19 @@ async def test_a_stronger_note_stays(mount, blocks):
     assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC
 
 
+async def test_so_does_one_that_another_mount_has_left(mount):
+    obj = (await writing(one := mount())).file.object
+    await mount().service.note(ALICE, obj, loss=nfsstat3.NFS3ERR_NOSPC.value, author=1)
+    assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC
+
+
+async def test_a_removed_file_leaves_the_list(mount):
+    handle = await writing(one := mount())
+    one.files.removed(handle.file.object, handle.file.known)
+    await one.io.release(handle)
+    assert not Unsaved(one.store.folder).left
+
+
 async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_list(mount, monkeypatch):
     monkeypatch.setattr(loss_notes, "RECOVER_S", 0)
     obj = (await writing(one := mount())).file.object
