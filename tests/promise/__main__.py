@@ -29,7 +29,7 @@ def main():
         # This Python has our libraries but reads none of their .pth files, so it cannot find the installed qunfs.
         venv.create(bare, symlinks=True)
         path = os.pathsep.join([str(tree), sysconfig.get_path("purelib")])
-        command = [bare / "bin/python", "-m", "tests.promise.recording", out]
+        command = [bare / "bin/python", "-m", "tests.promise.recording", commit, out]
         subprocess.run(command, cwd=tree, env=os.environ | {"PYTHONPATH": path, "QUNFS_PURE": "1"}, check=True)
         shutil.copytree(out, FOLDER / commit, dirs_exist_ok=True)
 

@@ -57,9 +57,17 @@ def exported(modules):
     return [f"{module}:{name}" for module in modules for name in vars(import_module(module)).get("__all__", ())]
 
 
+def is_package(module):
+    return hasattr(import_module(module), "__path__")
+
+
+def needed():
+    return [*ALSO, *(f"{NFS_TYPES}:{name}" for name in sorted(_own(NFS_TYPES)))]
+
+
 def shown(pages):
     """What the examples import, what their pages call of the same modules, and what is called by its full name."""
-    found = [*ALSO, *(f"{NFS_TYPES}:{name}" for name in sorted(_own(NFS_TYPES)))]
+    found = []
     for page in pages:
         for module, imported in re.findall(r"^from (qunfs[\w.]*) import (.+)", page, re.MULTILINE):
             called = _own(module).intersection(re.findall(r"`(\w+)\(", page))

@@ -11,12 +11,16 @@ RUNS = 2
 """What only some runs of the scenario show is no promise."""
 
 
-def main(tree, out):
+def main(tree, release, out):
     out.mkdir()
     docs = [page.read_text() for page in (tree / "README.md", *sorted((tree / "docs").rglob("*.md")))]
     defined = names.defined(tree)
-    records.write(out / "names.json", defined)
-    records.write(out / "python.json", names.described(names.exported(defined) + names.shown(docs)))
+    if release in records.WITH_INNER_NAMES:
+        records.write(out / "names.json", defined)
+        exported = names.exported(defined) + names.needed()
+    else:
+        exported = names.exported(filter(names.is_package, defined))
+    records.write(out / "python.json", names.described(exported + names.shown(docs)))
     records.write(out / "keys.json", keys.described(tree))
     scripts = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["scripts"]
     offered = commands.described(scripts, commands.shown(docs))
@@ -33,4 +37,4 @@ def main(tree, out):
 
 
 if __name__ == "__main__":
-    main(Path.cwd(), Path(sys.argv[1]))
+    main(Path.cwd(), sys.argv[1], Path(sys.argv[2]))

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.promise import commands, exceptions, keys, names, signatures
-from tests.promise.records import RELEASES, read
+from tests.promise.records import RELEASES, WITH_INNER_NAMES, read
 
 TREE = Path(__file__).parents[2]
 each_release = pytest.mark.parametrize("release", RELEASES)
 
 
-def test_both_releases_are_recorded() -> None:
-    assert {"4934f9b", "51d6617"} <= set(RELEASES)
+def test_every_release_is_recorded() -> None:
+    assert {"4934f9b", "51d6617", "7074c879"} <= set(RELEASES)
 
 
 @each_release
@@ -37,6 +37,6 @@ def test_every_call_of_what_is_shown_or_exported_binds_the_same(release: str) ->
     assert sorted(signatures.breaks(recorded, today)) == exceptions.of(release, exceptions.PYTHON)
 
 
-@each_release
+@pytest.mark.parametrize("release", WITH_INNER_NAMES)
 def test_every_inner_name_is_in_its_old_place(release: str) -> None:
     assert list(names.missing(read(release, "names"))) == []
