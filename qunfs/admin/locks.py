@@ -96,7 +96,8 @@ class Locks:
     async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
         """A file's claims, and whether their holders answer.  Until then a claim may be larger than its locks."""
         (view,) = await self._claims.look_at([obj], SUPERUSER)
-        numbers = {claim.name: await self._claims.ask(obj, claim, SUPERUSER) for claim in view.claims}
+        asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
+        numbers = {claim.name: claim.asked for claim in asked if claim is not None}
         deadline = trio.current_time() + ANSWER_S
         while True:
             (view,) = await self._claims.look_at([obj], SUPERUSER)

@@ -163,6 +163,7 @@ MOVED: Final = {
     "qunfs.mounts": "qunfs.host.mounts",
     "qunfs.net.driver": "qunfs.driver.client",
     "qunfs.net.run_queue": "qunfs.driver.run_queue",
+    "qunfs.objects.annex": "qunfs.objects.locks",
     "qunfs.objects.shapes": "qunfs.objects.argument_types",
     "qunfs.old_names": "qunfs.compat.old_names",
     "qunfs.paths": "qunfs.base.paths",

@@ -104,7 +104,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 gathering(core, mode, request.contents, store.identity, outbox_of(core, way)) as gathered,
                 store.syncing.running(),
                 replicating(way, request.contents) as replication,
-                server_locks(service, client.index, store, lambda: core.cluster.times.bury_after_s) as locks,
+                server_locks(service, client.index, store) as locks,
             ):
                 await gathered.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())

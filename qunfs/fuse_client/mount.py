@@ -129,9 +129,7 @@ async def serve(
                 replicating(blocks, contents, for_mount=True) as replication,
                 nullcontext()
                 if client is None or options.local_locks
-                else locking(
-                    service, client.index, store, f"mount {mountpoint}", lambda: client.cluster.times.bury_after_s
-                ) as locks,
+                else locking(service, client.index, store, f"mount {mountpoint}") as locks,
             ):
                 await gathered.recover(service, store)
                 top = await find_top(service, options.subdir)

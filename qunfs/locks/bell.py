@@ -56,8 +56,7 @@ class Bell:
         """Query the bell once."""
         sent = self._runtime.now()
         rings = await self._claims.hear(self._total, self._who)
-        is_all = rings.is_all and self.heard.is_within(RELY_S, sent)  # no ring tells of a burial while it was away
-        self._rung(rings.files, is_all)
+        self._rung(rings.files, rings.is_all)
         if rings.files and self._total != _NOTHING_HEARD:
             self._eager_until = sent.monotonic + EAGER_FOR_S
         self._total, self.revoked = rings.total, rings.revoked

@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from qunfs.locks.claims import RENEW_S, Claim, View
+from qunfs.locks.claims import Claim, View
 from qunfs.locks.errors import LockLost, NoLocks
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including
 from qunfs.locks.reliance import Reliance, Sight
@@ -25,6 +25,8 @@ from qunfs.protocol.model.operation import Credentials
 
 IDLE_S: Final = 60.0
 """A claim that has served no lock for so long is given back."""
+LINGER_S: Final = IDLE_S / 4
+"""How long an empty claim keeps a nameless file lockable, for programs that opened it just before its removal."""
 COMPANY_S: Final = 2.0
 """How long after meeting another locker one claims only what is needed."""
 BUSY_S: Final = 2.0
@@ -37,7 +39,7 @@ _POLL_GROWTH: Final = 1.3
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
 _REFUSALS: Final = {
     nfsstat3.NFS3ERR_ACCES: "the user may no longer open the file",
-    nfsstat3.NFS3ERR_STALE: "the file was removed more than bury_after ago",
+    nfsstat3.NFS3ERR_STALE: "the file was removed elsewhere, and nobody has kept a lock on it",
 }
 
 
@@ -58,7 +60,7 @@ class Keeper:
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
         """The last user for whom the replicas have let this client act."""
-        self._claims = shared.claims.lasting(shared.bury_after_s, lambda: shared.last_access(obj))
+        self._claims = shared.claims
         self._rivals = Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
@@ -67,9 +69,8 @@ class Keeper:
         self._must_withdraw = self._spares_file = False
         self._discards = 0
         """How many are due."""
-        self._renewed = self._runtime.now()
-        self._reliance = Reliance(shared.bell, self._renewed)
-        self._used, self._company = self._renewed.monotonic, -math.inf
+        self._reliance = Reliance(shared.bell, self._runtime.now())
+        self._used, self._company = self._runtime.now().monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
         self._wake = self._runtime.signal()
 
@@ -240,7 +241,7 @@ class Keeper:
         if self._free_requests():
             self._poll_s = min(POLL_MAX_S, self._poll_s * _POLL_GROWTH)
             return self._poll_s
-        return COMPANY_S if self.claim is None else IDLE_S / 4
+        return COMPANY_S if self.claim is None else LINGER_S
 
     def _free_requests(self) -> list[Request]:
         """Those that no owner here holds up."""
@@ -257,9 +258,6 @@ class Keeper:
             await self._discard()
             return False
         requests = self._free_requests()
-        if self.claim is not None and not self._renewed.is_within(RENEW_S, self._runtime.now()):
-            self.ring()  # after an outage, the bell does not tell what has become of a buried file
-            await self._do(self._claims.publish(self.obj, self.claim, self._who), self.claim)
         if self._must_look(requests):
             await self._do(self._claims.look(self.obj, self._who))
         if self._is_outdated():
@@ -302,9 +300,12 @@ class Keeper:
             return bool(self._to_want())
         if self._is_alone:
             return self._shared.is_closing or self._is_unused_for(IDLE_S)
-        if claim.answered < claim.asked or not claim.is_exact:
+        if claim.answered < claim.asked or not claim.is_exact or not (claim.held or claim.wanted or self._lingers()):
             return True
         return set(claim.held) != set(self._to_hold()) or set(claim.wanted) != set(self._to_want())
+
+    def _lingers(self) -> bool:
+        return not (self._must_withdraw or self._shared.is_closing or self._is_unused_for(LINGER_S))
 
     async def _publish(self) -> None:
         """Bring the claim up to date, which answers all questions that have been seen."""
@@ -315,7 +316,7 @@ class Keeper:
         wanted, queued = self._to_want(), distinct(one.lock.span for one in self.table.requests if one.waits)
         queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
-        claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued)
+        claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
         self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held
         publishing = self._claims.publish(self.obj, claim, self._who, is_new=old is None, is_greedy=self._is_greedy)
         view = await self._do(publishing, claim)
@@ -348,16 +349,18 @@ class Keeper:
         spans = self._unspent(claim)
         gainers = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
         if not self._is_alone and (gainers or self._has_everything()):
-            error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
-            if error is not None:
-                self._refuse(gainers, NoLocks(f"the file cannot be read anew: {error}"))
-                return
-            if self.claim is None or self._must_withdraw:
+            if not await self._refresh(gainers) or self.claim is None or self._must_withdraw:
                 return
             self._is_alone = self._has_everything()
         if gainers or self._is_alone:
             self._serve(self._unspent(claim), self._runtime.now())
             self._spent = claim.held
+
+    async def _refresh(self, gainers: Sequence[Request]) -> bool:
+        error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
+        if error is not None:
+            self._refuse(gainers, NoLocks(f"the file cannot be read anew: {error}"))
+        return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
         """What an owner has unlocked goes back before the next gets it, or other lockers could wait for ever."""
@@ -393,7 +396,10 @@ class Keeper:
 
     async def _do(self, operation: Coroutine[Any, Any, View], published: Claim | None = None) -> View:
         view = await self._see(operation, published)
-        if view.status in _REFUSALS:
+        if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
+            self._is_alone = await self._refresh(self._free_requests())  # no other locker gets a final file
+            self._serve((), self._runtime.now())
+        elif view.status in _REFUSALS:
             self._refuse(self._free_requests(), NoLocks(_REFUSALS[view.status]))
         await self._take_up()
         return view
@@ -406,9 +412,7 @@ class Keeper:
         known = published or self.claim
         own = None if known is None else view.named(known.name)
         is_published = published is not None and view.status is nfsstat3.NFS3_OK
-        if is_published:
-            self._renewed = sent
-        elif own is None and self.claim is not None:
+        if own is None and self.claim is not None and not is_published:
             self.lose()
         self.claim, self._must_withdraw = own, self._must_withdraw and own is not None
         self._reliance.confirm(Sight(sent, rings, 0 if own is None else own.asked), own)
@@ -456,7 +460,7 @@ class Keeper:
         return False
 
     async def _ask(self, claim: Claim, requests: Sequence[Request]) -> None:
-        view = await self._do(self._claims.question(self.obj, claim, self._who))
+        view = await self._do(self._claims.ask(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
             self._rivals.probes.asked(asked)

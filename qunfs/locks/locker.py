@@ -1,6 +1,5 @@
 """A *locker* is one run of a mount or an NFS server: what its front end calls."""
 
-import math
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
@@ -38,8 +37,7 @@ class Locker:
         place: bytes,
         run: bytes,
         label: str,
-        bury_after_s: Callable[[], float] = lambda: math.inf,
-        last_access: Callable[[int], bytes] = lambda _: b"",
+        has_removed: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self.keepers: Final[dict[int, Keeper]] = {}
         self.on_lost: Final[list[Callable[[list[Lock]], None]]] = []
@@ -57,8 +55,7 @@ class Locker:
             self._is_predecessor,
             lambda: len(self.keepers) <= KEPT_MAX,
             self._lost,
-            bury_after_s,
-            last_access,
+            has_removed,
         )
         self._heir = Credentials(0, 0)
 

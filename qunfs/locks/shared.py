@@ -23,8 +23,8 @@ class Shared:
     has_room: Callable[[], bool]
     """For another claim that outlasts its locks."""
     on_loss: Callable[[list[Lock]], None]
-    bury_after_s: Callable[[], float]
-    last_access: Callable[[int], bytes]
+    has_removed: Callable[[int], bool]
+    """Whether the replicas have run a file's removal for this front end, which is true of one at most."""
     is_closing: bool = False
     keeps_held: bool = False
     """Whether a locker that closes leaves what its owners hold to the next run."""

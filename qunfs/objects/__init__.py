@@ -1,7 +1,7 @@
 """Deterministic Q/U objects: counters, and the directories, attributes and topology that make a namespace."""
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.objects import (
-    annex,
     attributes,
     checking,
     contents,
@@ -21,6 +21,7 @@ from qunfs.objects import (
 )
 from qunfs.objects.registry import REGISTRY
 
+__getattr__ = attributes_of(__name__)
 __all__ = [
     "REGISTRY",
     "annex",

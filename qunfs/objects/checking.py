@@ -12,6 +12,7 @@ from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, ftype3, nfsstat3
 from qunfs.objects.directory import Directory, parse_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid
 from qunfs.objects.invocation import Invocation, Refusal, query, update
+from qunfs.objects.nameless import last_of
 from qunfs.objects.permissions import is_superuser
 from qunfs.objects.state import (
     ATTRIBUTES_ROW,
@@ -277,7 +278,7 @@ def may_end(call: Invocation) -> bool:
         return False
     for _ in view.scan(FIRST_ROW):
         return False
-    return True
+    return not last_of(view)[0]  # a nameless file ends with its last claim
 
 
 @update("fsck.end", NO_ARGUMENT)

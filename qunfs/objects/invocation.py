@@ -11,6 +11,7 @@ from typing import Any, Final
 from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, is_directory, is_file, is_valid
+from qunfs.objects.nameless import end_unless_claimed
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
 from qunfs.protocol.model.lease import MARK_KEY
@@ -23,7 +24,6 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.removal import make_final
 
 _OK: Final = int(nfsstat3.NFS3_OK)
 _DIRECTORY_TYPE: Final = DIRECTORY_TYPE.encode()
@@ -86,7 +86,7 @@ class Node:
             for key, _ in list(self.view.scan(FIRST_ROW)):
                 self.view.delete(key)
             self.view.delete(MARK_KEY)
-            make_final(self.view, now, self.attributes.access)
+            end_unless_claimed(self.view, now, self.attributes.access)
             if self.attributes.is_directory:
                 self._drop_receipts()
         elif row != self.row:

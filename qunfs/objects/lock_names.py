@@ -1,7 +1,7 @@
 """Whose a claim is, and the objects that locks need beside files (docs/internals/locks.md).
 
-All of those have the id of some client's bell, to which nobody can give another type.  Ledgers and annexes take numbers
-that no client has, so bells come before ledgers, and those before annexes.
+All of those have the id of some client's bell, to which nobody can give another type.  Ledgers take numbers that no
+client has, so they come behind the bells.
 """
 
 from typing import Final
@@ -12,8 +12,6 @@ CLIENT_BYTES: Final = 4
 NAME_BYTES: Final = 24
 """Of a claim's name, which begins with the number of its client."""
 CLIENTS_END: Final = 1 << 30
-ANNEXES: Final = 17
-"""A prime: the ids of one directory's files are equal modulo the number of replicas."""
 
 
 def badge_of(client: int) -> bytes:
@@ -29,11 +27,6 @@ def bell_of(client: int) -> int:
 def ledger_of(client: int) -> int:
     """The id of the object that has a client's revoked claims."""
     return bell_of(CLIENTS_END | client)
-
-
-def annex_of(obj: int) -> int:
-    """The id of the object that has a file's claims after its removal."""
-    return bell_of(2 * CLIENTS_END + obj % ANNEXES)
 
 
 def client_of(name: bytes) -> int:

@@ -2,8 +2,8 @@
 
 A *span* is (kinds, start, end, exclusive, pid, host).  A claim's row is (asked, answered, is exact, label, held,
 wanted, queued, access): three lists of spans, and the file's owner, group and mode when the claim was made.  Its name
-begins with the number of its client.  An answer is (status, the file's access, [(name, row)]).  No two claims ever hold
-spans that exclude each other.
+begins with the number of its client.  An answer is (status, the file's access, the time in a nameless file,
+[(name, row)]).  No two claims ever hold spans that exclude each other.
 """
 
 from collections.abc import Mapping
@@ -15,14 +15,14 @@ from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, fields, one_of, sh
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_valid
-from qunfs.objects.lock_names import CLIENT_BYTES, CLIENTS_END, NAME_BYTES, bell_of, client_of, ledger_of
+from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, bell_of, client_of, ledger_of
+from qunfs.objects.nameless import end_unless_claimed, last_of
 from qunfs.objects.registry import REGISTRY, register_variant
 from qunfs.objects.revocations import door_of, note_revocation
-from qunfs.objects.state import ACCESS, AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
+from qunfs.objects.state import AFTER_CLAIM_ROWS, ATTRIBUTES_ROW, BELL_ROW, CLAIM_ROWS, unpack_attributes
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.removal import remains_of, removed_at
 
 LOCK: Final = "lock."
 LOOK: Final = "lock.look"
@@ -52,8 +52,7 @@ RINGS_MAX: Final = 64
 
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
-_PUBLISHING: Final = fields(bytes, bool, bool, int, bool, bytes, tuple, tuple, tuple)
-_RESTORING: Final = fields(bytes, int, int, bool, bytes, tuple, tuple, tuple, bytes)
+_PUBLISHING: Final = fields(bytes, bool, bool, bool, int, bool, bytes, tuple, tuple, tuple)
 _NAME: Final = one_of(bytes)
 _NAME_AND_NUMBER: Final = fields(bytes, int)
 _NUMBER: Final = one_of(int)
@@ -85,23 +84,21 @@ class _Claim:
 
 
 class _File:
-    """An object of the namespace with its claims.  A removed one has those that it had last."""
+    """An object of the namespace with its claims.  Its access is empty, and it has none, if it is final or unused."""
 
-    def __init__(self, obj: int, view: ObjectView) -> None:
-        self._view = view
-        row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
-        self.is_there = row is not None
-        self.is_annexed = row is not None and removed_at(view) is not None
-        self.access = remains_of(view) if row is None else unpack_attributes(row).access
-        self.claims: dict[bytes, _Claim] = {}
-        for name, row in self._rows():
-            self.claims[name] = _Claim(row)
+    def __init__(self, views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> None:
+        view = self._view = _first(views, context, takes, objects)
+        row = view.get(ATTRIBUTES_ROW) if is_valid(context.objects[0]) else None
+        self.is_nameless = row is None
+        self.access, self._changed = last_of(view) if row is None else (unpack_attributes(row).access, 0)
+        self.claims = {name: _Claim(packed) for name, packed in self._rows()}
 
     def _rows(self) -> list[tuple[bytes, bytes]]:
-        return [(key[len(CLAIM_ROWS) :], row) for key, row in self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS)]
+        rows = self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS) if self.access else ()
+        return [(key[len(CLAIM_ROWS) :], row) for key, row in rows]
 
     def may_open(self, context: Context) -> bool:
-        return self.is_there and bool(door_of(self.access, context.credentials))
+        return bool(self.access and door_of(self.access, context.credentials))
 
     def has_room(self, name: bytes) -> bool:
         same = [other for other in self.claims if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
@@ -126,20 +123,21 @@ class _File:
                     claim.wanted.remove(span)
                     claim.held.append(span)
 
-    def write(self) -> bytes:
-        """Store the claims that have anything; the answer."""
+    def drop(self, name: bytes) -> None:
+        del self.claims[name]
+        self._view.delete(CLAIM_ROWS + name)
+
+    def write(self, now: int) -> bytes:
+        """Store the claims, and end a nameless file that has none left; the answer."""
         for name, claim in self.claims.items():
-            key, row = CLAIM_ROWS + name, claim.row()
-            stored = self._view.get(key)
-            if claim.held or claim.wanted:
-                if stored != row:
-                    self._view.put(key, row)
-            elif stored is not None:
-                self._view.delete(key)
+            if self._view.get(CLAIM_ROWS + name) != claim.row():
+                self._view.put(CLAIM_ROWS + name, claim.row())
+        if self.is_nameless:
+            end_unless_claimed(self._view, now, self.access)
         return self.answer(nfsstat3.NFS3_OK)
 
     def answer(self, status: nfsstat3) -> bytes:
-        return pack((int(status if self.is_there else nfsstat3.NFS3ERR_STALE), self.access, self._rows()))
+        return pack((int(status if self.access else nfsstat3.NFS3ERR_STALE), self.access, self._changed, self._rows()))
 
     def refusal(self, status: nfsstat3) -> MethodFailed:
         return MethodFailed(self.answer(status))
@@ -148,24 +146,23 @@ class _File:
 @REGISTRY.query(LOOK)
 def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Only answer.  Anybody may, as anybody may see a file's attributes."""
-    _require(context, NO_ARGUMENT, 1)
-    return _file(views, context).answer(nfsstat3.NFS3_OK)
+    return _File(views, context, NO_ARGUMENT, 1).answer(nfsstat3.NFS3_OK)
 
 
 @REGISTRY.update(PUBLISH)
 def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Make or replace a claim of the caller's.
 
-    Of (name, is new, is greedy, answered, is exact, label, held, wanted, queued).
+    Of (name, is new, is greedy, lingers, answered, is exact, label, held, wanted, queued).
     RETRY if it is not new and has been revoked.  A greedy one that is the only one gets everything.
+    A claim that neither holds nor wants anything ends, unless it lingers and the file is nameless.
     """
-    _require(context, _PUBLISHING, 1)
-    name, is_new, is_greedy, answered, is_exact, label, held, wanted, queued = context.argument
+    file = _File(views, context, _PUBLISHING, 1)
+    name, is_new, is_greedy, lingers, answered, is_exact, label, held, wanted, queued = context.argument
     if len(name) != NAME_BYTES or not context.lease or client_of(name) != holder_of(context.lease):
         raise ValueError("not a name of the caller's")
     if len(label) > LABEL_BYTES_MAX:
         raise ValueError("too long a label")
-    file = _file(views, context)
     if name not in file.claims:
         status = _admission(file, context, name) if is_new else nfsstat3.RETRY
         if status is not nfsstat3.NFS3_OK:
@@ -175,14 +172,16 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     claim = file.claims[name]
     before, claim.held = claim.held, _spans(held, HELD_MAX)
     claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
-    if not file.is_there or False in [span in before or file.is_free(span, name) for span in claim.held]:
+    if False in [span in before or file.is_free(span, name) for span in claim.held]:
         return file.refusal(nfsstat3.NFS3ERR_INVAL)
     claim.is_exact = is_exact and answered >= claim.answered
     claim.answered = max(claim.answered, min(answered, claim.asked))
     if is_greedy and len(file.claims) == 1:
         claim.held, claim.wanted, claim.is_exact = [_EVERYTHING], [], False
+    if not (claim.held or claim.wanted or (lingers and file.is_nameless)):
+        file.drop(name)
     file.serve(name)
-    return file.write()
+    return file.write(context.client_time)
 
 
 def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
@@ -194,59 +193,38 @@ def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
 @REGISTRY.update(ASK)
 def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """On a file and the bell of a claim's client: count a question to the claim of this name, and ring."""
-    _require(context, _NAME, 2)
-    name, file = context.argument, _file(views, context)
+    name, file = context.argument, _File(views, context, _NAME, 2)
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims:
         return file.refusal(nfsstat3.RETRY)
     file.claims[name].asked += 1
     _ring(views[bell_of(client_of(name))], context.objects[0], 0)
-    return file.write()
+    return file.write(context.client_time)
 
 
 @REGISTRY.update(REVOKE)
 def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """On those and its ledger, of (name, number): remove the claim unless it has answered that question, if not 0."""
-    _require(context, _NAME_AND_NUMBER, 3)
+    file = _File(views, context, _NAME_AND_NUMBER, 3)
     name, number = context.argument
-    file = _file(views, context)
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
-    access = file.claims[name].access
-    if file.is_annexed and not door_of(access, context.credentials):  # the caller may have made the claim up
-        return file.refusal(nfsstat3.NFS3ERR_ACCES)
-    file.claims[name] = _Claim(None)
+    note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context.credentials)
+    file.drop(name)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)
-    note_revocation(views[ledger_of(client_of(name))], name, access, context.credentials)
-    return file.write()
+    return file.write(context.client_time)
 
 
 @REGISTRY.query(HEAR)
 def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Of a bell and a count of its rings: (the present count, that of revocations, the files since, if that is all)."""
-    _require(context, _NUMBER, 1)
-    count, forgotten, revoked, rings = msgpack.unpackb(views[context.objects[0]].get(BELL_ROW) or _NEVER_RUNG)
+    count, forgotten, revoked, rings = msgpack.unpackb(_first(views, context, _NUMBER, 1).get(BELL_ROW) or _NEVER_RUNG)
     files = [obj for obj, number in rings if number > context.argument]
     return pack((count, revoked, files, forgotten <= context.argument <= count))
-
-
-def restore(view: ObjectView, claims: tuple[Any, ...]) -> None:
-    """Store claims that a client has read elsewhere, each as its name and the fields of its row."""
-    if len(claims) > CLAIMS_MAX:
-        raise ValueError("too many claims")
-    for claim in claims:
-        if shape_of(claim) not in _RESTORING:
-            raise TypeError("not a claim")
-        name, asked, answered, is_exact, label, held, wanted, queued, access = claim
-        is_named = len(name) == NAME_BYTES and client_of(name) < CLIENTS_END and len(label) <= LABEL_BYTES_MAX
-        if not is_named or not 0 <= answered <= asked < END or len(access) != ACCESS.size:
-            raise ValueError("a claim out of bounds")
-        spans = (_spans(held, HELD_MAX), _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX))
-        view.put(CLAIM_ROWS + name, pack((asked, answered, is_exact, label, *spans, access)))
 
 
 def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
@@ -257,14 +235,11 @@ def _ring(bell: ObjectView, obj: int, revocations: int) -> None:
     bell.put(BELL_ROW, pack((count + 1, forgotten, revoked + revocations, rings)))
 
 
-def _require(context: Context, takes: Shapes, objects: int) -> None:
+def _first(views: Mapping[int, ObjectView], context: Context, takes: Shapes, objects: int) -> ObjectView:
+    """Check a call, and give its first object.  That is the file: ids ascend, and those of bells are the highest."""
     if shape_of(context.argument) not in takes or len(context.objects) != objects:
         raise TypeError("not a call of this method")
-
-
-def _file(views: Mapping[int, ObjectView], context: Context) -> _File:
-    """The first object: ids ascend, and those of bells are the highest."""
-    return _File(context.objects[0], views[context.objects[0]])
+    return views[context.objects[0]]
 
 
 def _spans(spans: tuple[Any, ...], most: int) -> list[Any]:

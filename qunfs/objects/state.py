@@ -12,7 +12,7 @@
 ``m``                     of the root directory while a dump is being loaded: which; it is absent then
 ``g``                     of the topology object: its generation
 NUL ``b``                 of a bell: the files about which its client was last asked
-NUL ``bf`` file           of an annex: a removed file whose claims it has, under NUL ``c`` and the same
+NUL ``bn``                of a file that has claims and no name any more: its access, and when they last changed
 NUL ``br`` door           of a ledger: the last claims of its client that were revoked through a door; alone, a count
 NUL ``c`` name            a claim of a mount or an NFS server to locks
 NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
@@ -45,7 +45,7 @@ RECEIPT_ORDER_ROWS: Final = b"\x00oq"
 RECEIPT_ROWS: Final = b"\x00or"
 AFTER_RECEIPT_ROWS: Final = b"\x00os"
 BELL_ROW: Final = b"\x00b"
-ANNEX_ROW: Final = b"\x00bf"
+NAMELESS_ROW: Final = b"\x00bn"
 LEDGER_ROW: Final = b"\x00br"
 CLAIM_ROWS: Final = b"\x00c"
 AFTER_CLAIM_ROWS: Final = b"\x00d"
@@ -66,7 +66,7 @@ The store follows if there is one, and then the number of holes unless it is 0.
 HOLES_AT: Final = ATTRIBUTES.size + STORE_BYTES
 _HOLES_BYTES: Final = 8
 ACCESS: Final = struct.Struct(">III")
-"""A file's *access*: owner, group and mode.  The last one is what remains of a removed object."""
+"""A file's *access*: owner, group and mode."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
 _HEADER: Final = struct.Struct(">QQq")
 _HEADER_BYTES: Final = _HEADER.size

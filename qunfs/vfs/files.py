@@ -274,7 +274,8 @@ class Files:
                 size = file.attributes.size
             file.attributes = file.attributes._replace(nlink=0, size=size, used=_used(file, file.attributes, size))
             file.local.loaded = file.removed = True
-            file.at_removal = None if attributes.nlink else attributes
+            if not attributes.nlink:
+                self.gathering.afterwards(obj, lambda: setattr(file, "is_removed_here", True))
         file.doubted = False
         self.detach(obj)
 

@@ -17,7 +17,6 @@ from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
-from qunfs.objects.state import ACCESS
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
@@ -58,17 +57,9 @@ class FileLocks:
     _pages: Pages
     _expire_names: Callable[[bytes], Awaitable[None]] | None
 
-    def __init__(
-        self,
-        service: MetadataService,
-        client: int,
-        place: bytes,
-        label: str,
-        nursery: trio.Nursery,
-        bury_after_s: Callable[[], float],
-    ) -> None:
+    def __init__(self, service: MetadataService, client: int, place: bytes, label: str, nursery: trio.Nursery) -> None:
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
-        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, bury_after_s, self._access)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, self._has_removed)
         self.service: Final = service.through(Fence(service.core, self.locker))
 
     def attach(
@@ -102,10 +93,9 @@ class FileLocks:
 
     # --- for the locker -----------------------------------------------------------------------------------------------
 
-    def _access(self, obj: int) -> bytes:
+    def _has_removed(self, obj: int) -> bool:
         file = self._files.find(obj)
-        last = None if file is None else file.at_removal
-        return b"" if last is None else ACCESS.pack(last.uid, last.gid, last.mode)
+        return file is not None and file.is_removed_here
 
     async def refresh(self, obj: int) -> None:
         """A lock may guard other files too, so no names, attributes or outdated pages stay."""
@@ -197,11 +187,11 @@ def place_of(store: ContentStore) -> bytes:
 
 
 def locking(
-    service: MetadataService, client: int, store: ContentStore, label: str, bury_after_s: Callable[[], float]
+    service: MetadataService, client: int, store: ContentStore, label: str
 ) -> contextlib.AbstractAsyncContextManager[FileLocks]:
     """Locks within the block; all claims are given back at its end."""
     label = f"{socket.gethostname()}:{os.getpid()} {label}"
-    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks, bury_after_s))
+    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks))
 
 
 @contextlib.asynccontextmanager

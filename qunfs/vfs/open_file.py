@@ -105,8 +105,8 @@ class OpenFile:
     opener: Credentials = SUPERUSER
     """Who last opened it: the client may ask in that name."""
     removed: bool = False
-    at_removal: fattr3 | None = None
-    """As the replicas had them last, if it was removed here."""
+    is_removed_here: bool = False
+    """Whether the replicas have removed it for this front end.  A removal that is only queued may yet be refused."""
     discards: int = 0
     """How often what was written to it under a lost lock has been dropped."""
     doubted: bool = False

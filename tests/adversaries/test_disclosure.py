@@ -10,9 +10,8 @@ from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
-from qunfs.objects.annex import ANNEXED, IN_ANNEX
 from qunfs.objects.ids import ROOT, TOPOLOGY, type_of
-from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
+from qunfs.objects.lock_names import bell_of, ledger_of
 from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
@@ -112,7 +111,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "lease.recall": (one, 1),
         "lock.look": (one, None),
         "lock.hear": (one, 0),
-        "lock.publish": (one, (CLAIM, True, True, 0, True, b"", (), (), ())),
+        "lock.publish": (one, (CLAIM, True, True, False, 0, True, b"", (), (), ())),
         "lock.ask": ((obj, bell_of(SPY)), CLAIM),
         "lock.revoke": ((obj, bell_of(SPY), ledger_of(SPY)), (CLAIM, 0)),
         "once.find": (one, (TAG, 0)),
@@ -127,10 +126,8 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}
-    access = ACCESS.pack(0, 0, 0o666)
-    guard, last = guard_of(0, [CLAIM + access]), (obj, access, pack(()))
+    guard = guard_of(0, [CLAIM + ACCESS.pack(0, 0, 0o666)])
     uses |= {UNLESS + name: ((*uses[name][0], ledger_of(SPY)), (guard, *uses[name][1])) for name in GUARDED}
-    uses |= {IN_ANNEX + name: ((*uses[name][0][1:], annex_of(obj)), (*last, uses[name][1])) for name in ANNEXED}
     return uses | {ONCE + name: (uses[name][0], (TAG, uses[name][1])) for name in METHODS}
 
 

@@ -46,7 +46,7 @@ async def end(yard) -> int:
 async def test_what_an_earlier_release_has_removed_is_ended_and_then_buried(yard, monkeypatch):
     live, new = await yard.create(b"live"), await removed(yard, b"new")
     with monkeypatch.context() as earlier:
-        earlier.setattr(invocation, "make_final", lambda *_: None)
+        earlier.setattr(invocation, "end_unless_claimed", lambda *_: None)
         old = await removed(yard, b"old")
     assert (await end(yard), await end(yard)) == (1, 0)
     bury(yard)

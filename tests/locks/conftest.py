@@ -65,10 +65,10 @@ class NoPages:
 class Site:
     """A front end without a kernel."""
 
-    def __init__(self, core, store, blocks, nursery, place, bury_after_s=3600):
+    def __init__(self, core, store, blocks, nursery, place):
         self.core, self.link = core, Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
-        self.locks = FileLocks(service, core.client, place, f"site {core.client}", nursery, lambda: bury_after_s)
+        self.locks = FileLocks(service, core.client, place, f"site {core.client}", nursery)
         self.locker, self.service = self.locks.locker, self.locks.service
         self.files = Files(store, AttributeCache(1.0, trio.current_time))
         replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
@@ -119,12 +119,12 @@ def blocks():
 async def site(tmp_path, nursery, blocks):
     core, numbers, stores = new_core(), itertools.count(2), []
 
-    def make(client=None, place=None, bury_after_s=3600):
+    def make(client=None, place=None):
         number = next(numbers)
         own = core.other_client(number)
         own.client = client or number
         stores.append(ContentStore(tmp_path / str(number)))
-        return Site(own, stores[-1], blocks, nursery, place or bytes([number]) * 8, bury_after_s)
+        return Site(own, stores[-1], blocks, nursery, place or bytes([number]) * 8)
 
     yield make
     for store in stores:

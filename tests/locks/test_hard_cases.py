@@ -225,7 +225,7 @@ async def test_an_answer_that_comes_just_before_the_revocation_saves_the_claim(s
     a = site()
     obj, claims, claim = await a.create(), Claims(a.core, a.core.client), raw_claim(a, held=(EVERYTHING,))
     await claims.publish(obj, claim, ALICE, is_new=True)
-    number = await claims.ask(obj, claim, ALICE)
+    number = (await claims.ask(obj, claim, ALICE)).named(claim.name).asked
     await claims.publish(obj, claim._replace(answered=number), ALICE)
     assert len((await claims.revoke(obj, claim, ALICE, unless_answered=number)).claims) == 1
 

@@ -2,26 +2,19 @@
 
 from dataclasses import replace
 
-import msgpack
 import pytest
 import trio
 
-from qunfs.delegation.copies import split_report
 from qunfs.delegation.holder import Mode
 from qunfs.locks.claims import Claim, Claims
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY, revocations
-from qunfs.objects.annex import IN_ANNEX
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.ids import ROOT
-from qunfs.objects.lock_names import annex_of, badge_of, bell_of, ledger_of
-from qunfs.objects.locks import REVOKE, UNDER
+from qunfs.objects.locks import UNDER
 from qunfs.objects.revocations import UNLESS, guard_of
-from qunfs.objects.state import ACCESS
-from qunfs.protocol.model.lease import LEASE_TYPE
-from qunfs.protocol.model.operation import Call, Credentials
-from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.operation import Credentials
 from tests.contents.conftest import ALICE, BOB
 from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
 from tests.delegation.stage import Stage
@@ -114,21 +107,6 @@ def test_a_flood_refuses_nothing_under_a_file_that_its_author_may_not_open(stage
     assert holder.knows(under(claim_by(holder), chmod(FILE, 0o600)))
     holder.flush()
     assert (stage.other.mode_of(FILE) == 0o600) == lands
-
-
-@pytest.mark.parametrize("stated_mode", [0o600, 0o666])
-def test_a_revocation_that_is_made_up_in_an_annex_refuses_nothing(stage, holder, stated_mode):
-    assert stage.other.do(chmod(LOCKED, 0o600)).ok
-    claim = claim_by(holder)
-    row = (claim.name, 0, 0, True, b"", claim.held, (), (), ACCESS.pack(USER.uid, USER.gid, stated_mode))
-    argument = pack((LOCKED, ACCESS.pack(*STRANGER[:2], 0o600), pack([row]), (claim.name, 0)))
-    objects = tuple((obj, LEASE_TYPE) for obj in (bell_of(1), ledger_of(1), annex_of(LOCKED)))
-    forgery = Call(IN_ANNEX + REVOKE, objects, argument, STRANGER, annex_of(LOCKED), lease=badge_of(2))
-    status = msgpack.unpackb(split_report(trio.run(Blocking(stage.other).update, forgery))[0])[0]
-    assert status == (nfsstat3.NFS3ERR_ACCES if stated_mode == 0o600 else nfsstat3.NFS3_OK)
-    assert holder.knows(under(claim, chmod(FILE, 0o600)))
-    holder.flush()
-    assert stage.other.mode_of(FILE) == 0o600
 
 
 @pytest.mark.parametrize(("at_first", "then"), [(0o600, 0o666), (0o604, 0o604), (0o640, 0o640)])

@@ -1,23 +1,24 @@
 """Locks on files that have lost their last name (docs/internals/locks.md)."""
 
 import errno
+from unittest.mock import Mock
 
 import pytest
 import trio
 
-from qunfs.locks.claims import RENEW_S, Claim, Claims
-from qunfs.locks.keeper import IDLE_S
+from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.keeper import IDLE_S, LINGER_S
 from qunfs.locks.probes import ASK_AGAIN_S, SILENCE_S
-from qunfs.locks.ranges import EVERYTHING
+from qunfs.locks.ranges import EVERYTHING, Kind, Span
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects import annex
 from qunfs.objects.ids import ROOT
-from qunfs.objects.state import ACCESS, CLAIM_ROWS
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, END, HELD_MAX, HOST_BYTES_MAX
+from qunfs.objects.state import CLAIM_ROWS, NAMELESS_ROW
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.vfs.locking import TrioRuntime
 from tests.contents.conftest import ALICE, BOB, SUPERUSER
 from tests.locks.conftest import fails, lock
+from tests.locks.test_rules import claims_on
 
 
 async def remove(site, name=b"f"):
@@ -42,20 +43,16 @@ def only_as(site, who):
     site.link.update = checked
 
 
-def claims_in(site, obj):
-    return [key[1:] for key, _ in site.core.state.rows_of(obj).scan(b"") if key[1:].startswith(CLAIM_ROWS)]
+def keys_of(site, obj):
+    return [key[1:] for key, _ in site.core.state.rows_of(obj).scan(b"")]
 
 
-def bury(site, obj):
-    for key in claims_in(site, obj):
-        site.core.state.put(obj, key, None)
-    site.core.state.put(obj, FINAL_KEY, b"")
+def is_final(site, obj):
+    return FINAL_KEY in keys_of(site, obj)
 
 
-@pytest.fixture
-def small_annex(monkeypatch):
-    monkeypatch.setattr("qunfs.objects.lock_names.ANNEXES", 1)
-    monkeypatch.setattr(annex, "FILES_MAX", 1)
+def claim_of(site, number=0, held=(EVERYTHING,)):
+    return Claim(site.core.client.to_bytes(4, "big") + bytes([number]) * 20, held=held)
 
 
 @pytest.mark.parametrize("remover", [0, 3])
@@ -76,14 +73,12 @@ async def test_waiters_go_on_waiting_and_then_take_turns(site, clock, remover):
         assert await waiters.pop(holder).outcome() is None
 
 
-@pytest.mark.parametrize("is_locked_first", [False, True])
-async def test_who_comes_after_the_removal_is_kept_out_too(site, clock, is_locked_first):
+async def test_who_comes_after_the_removal_is_kept_out_too(site, clock):
     a, b = site(), site()
     obj = await a.create()
-    if is_locked_first:
-        assert await a.take(lock(obj))
-    await remove(b)
     assert await a.take(lock(obj))
+    await remove_while_open(b, obj)
+    await trio.sleep(2 * IDLE_S)
     assert await b.locker.test(lock(obj), ALICE).outcome() is not None
     assert not await b.take(lock(obj))
     await a.locks.unlock(lock(obj))
@@ -91,119 +86,139 @@ async def test_who_comes_after_the_removal_is_kept_out_too(site, clock, is_locke
     assert not await a.take(lock(obj))
 
 
-async def test_a_locker_that_has_left_holds_nobody_up_and_leaves_no_claim(site, clock):
-    a, b = site(), site()
+async def test_a_nameless_file_is_stale_for_all_but_locks(site, clock):
+    a = site()
     obj = await a.create()
     assert await a.take(lock(obj))
     await remove(a)
-    await a.locker.close()
-    with trio.fail_after(1):
-        assert await b.take(lock(obj))
-    await b.locks.unlock(lock(obj))
-    await trio.sleep(2 * IDLE_S)
-    assert (b.locker.keepers, claims_in(a, annex.annex_of(obj))) == ({}, [])
-
-
-async def test_a_lock_outlasts_the_burial_of_its_file(site, clock):
-    a, b = site(), site()
-    obj = await a.create()
-    assert await a.take(lock(obj))
-    await remove_while_open(b, obj)
-    await trio.sleep(RENEW_S + IDLE_S)
-    bury(b, obj)
-    assert not await b.take(lock(obj))
+    calls = [
+        a.service.getattr(ALICE, obj),
+        a.service.setattr(ALICE, obj, sattr3(mode=0o600)),
+        a.service.setattr(ALICE, obj, sattr3(size=0)),
+        a.service.link(SUPERUSER, obj, ROOT, b"again"),
+    ]
+    assert {(await call).status for call in calls} == {nfsstat3.NFS3ERR_STALE}
+    assert not is_final(a, obj)
     await a.locks.unlock(lock(obj))
 
 
-async def test_a_holder_that_is_away_until_the_burial_has_lost(site, clock):
+@pytest.mark.parametrize("end", ["idle", "asked", "closed", "revoked"])
+async def test_a_removed_file_is_final_with_its_last_claim(site, clock, end):
     a, b = site(), site()
-    obj = await a.create()
-    assert await a.take(lock(obj))
-    a.link.is_up = False
-    await remove_while_open(b, obj)
-    await trio.sleep(RENEW_S + IDLE_S)
-    bury(b, obj)
-    assert await b.take(lock(obj))
-    a.link.is_up = True
-    await fails(a.locker.admit(ALICE.uid, ROOT))
-
-
-async def test_a_holder_that_sleeps_until_the_burial_has_lost(site, clock, monkeypatch):
-    a, b = site(), site()
-    obj, now = await a.create(), TrioRuntime.now
-    assert await a.take(lock(obj))
-    await trio.sleep(1)
-    await remove_while_open(b, obj)
-    bury(b, obj)
-    monkeypatch.setattr(TrioRuntime, "now", lambda self: now(self)._replace(wall_ns=now(self).wall_ns + 3600 * 10**9))
-    assert await b.take(lock(obj))
-    await fails(a.locker.admit(ALICE.uid, ROOT))
-
-
-async def test_a_file_that_may_be_buried_with_its_claims_gets_no_new_lock(site, clock):
-    a, b = site(bury_after_s=5), site(bury_after_s=5)
-    obj = await a.create()
-    assert await a.take(lock(obj))
-    await remove_while_open(b, obj)
-    await trio.sleep(5)
-    bury(b, obj)
-    await fails(b.take(lock(obj), wait=True), errno.ENOLCK)
-    await fails(b.locker.test(lock(obj), ALICE).outcome(), errno.ENOLCK)
-    await trio.sleep(RENEW_S + IDLE_S)
-    await fails(a.locks.unlock(lock(obj)))
-
-
-async def test_an_early_burial_does_not_end_the_turns_of_waiters(site, clock):
-    a, b = site(bury_after_s=5), site(bury_after_s=5)
     obj = await a.create()
     assert await a.take(lock(obj))
     await remove(b)
-    waiter = b.locker.request(lock(obj), ALICE, wait=True)
-    assert not await waiter.wait(5)
-    bury(b, obj)
-    await fails(site(bury_after_s=5).take(lock(obj)), errno.ENOLCK)
-    await a.locks.unlock(lock(obj))
-    assert await waiter.outcome() is None
+    if end == "asked":
+        assert not await b.take(lock(obj))
+    assert not is_final(a, obj)
+    if end == "closed":
+        await a.locker.close()
+    elif end == "revoked":
+        await Claims(b.core, b.core.client).revoke(obj, (await claims_on(b, obj))[0], SUPERUSER)
+        await trio.sleep(1)
+        await fails(a.locks.unlock(lock(obj)))
+    else:
+        await a.locks.unlock(lock(obj))
+    await trio.sleep(2 * IDLE_S)
+    assert is_final(a, obj)
+    assert [key for key in keys_of(a, obj) if key.startswith((CLAIM_ROWS, NAMELESS_ROW))] == []
+    assert a.locker.keepers == b.locker.keepers == {}
 
 
-async def test_a_buried_file_gets_no_lock_by_a_mode_that_may_not_be_its_last(site, clock):
+async def test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock(site, clock):
+    holder, rival, late = site(), site(), site()
+    obj = await holder.create()
+    assert await holder.take(lock(obj))
+    assert not await rival.take(lock(obj))
+    await trio.sleep(1)
+    await remove(holder)
+    await holder.locks.unlock(lock(obj))
+    await trio.sleep(LINGER_S - 1)
+    assert await late.locker.test(lock(obj), ALICE).outcome() is None
+    assert await late.take(lock(obj))
+    assert not await holder.take(lock(obj))
+
+
+@pytest.mark.parametrize("was_locked", [False, True])
+async def test_only_its_remover_locks_a_file_that_was_removed_without_claims(site, clock, was_locked):
+    remover, other = site(), site()
+    obj, refreshed = await remover.create(), []
+    file = (await other.open(obj)).file
+    if was_locked:
+        assert await other.take(lock(obj))
+    await remove_while_open(remover, obj)
+    other.files.removed_elsewhere(file)
+    await other.locks.unlock(lock(obj))
+    await trio.sleep(2 * IDLE_S)
+    remover.files.kernel.invalidate = refreshed.append
+    for _ in range(2):
+        assert await remover.locker.test(lock(obj), ALICE).outcome() is None
+        assert await remover.take(lock(obj))
+        await trio.sleep(2 * IDLE_S)
+        waiter = remover.locker.request(lock(obj, owner=2), ALICE, wait=True)
+        assert not await waiter.wait(1)
+        await fails(other.take(lock(obj), wait=True), errno.ENOLCK)
+        await fails(other.locker.test(lock(obj), ALICE).outcome(), errno.ENOLCK)
+        await remover.locks.unlock(lock(obj))
+        assert await waiter.outcome() is None
+        await remover.locks.unlock(lock(obj, owner=2))
+        await trio.sleep(IDLE_S)
+        assert remover.locker.keepers == {}
+    assert obj in refreshed
+
+
+async def test_a_queued_removal_that_is_refused_gives_no_right_to_lock(site, clock):
     a, b = site(), site()
     obj = await a.create()
-    file = (await b.open(obj)).file
-    await a.service.setattr(ALICE, obj, sattr3(mode=0o600))
-    await remove_while_open(a, obj)
-    assert await a.take(lock(obj))
-    b.files.removed_elsewhere(file)
-    bury(a, obj)
-    await fails(b.take(lock(obj)), errno.ENOLCK)
+    known = (await a.open(obj)).file.known
+    a.files.gathering._client = Mock()  # Its holder never reports that the replicas have the removal.
+    a.files.removed(obj, known._replace(nlink=0))
+    a.files.gathering._client = None
+    await remove_while_open(b, obj)
+    assert await b.take(lock(obj))
+    await fails(a.take(lock(obj)), errno.ENOLCK)
 
 
-@pytest.mark.parametrize("is_listed", [False, True])
-@pytest.mark.parametrize("lies", [False, True])
-async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock, monkeypatch, is_listed, lies):
+async def test_the_claims_in_a_final_file_of_an_earlier_release_count_for_nothing(site, clock):
+    a, b = site(), site()
+    obj = await a.create()
+    await Claims(a.core, a.core.client).publish(obj, claim_of(a), ALICE, is_new=True)
+    await remove(a)
+    a.core.state.put(obj, FINAL_KEY, bytes(20))
+    a.core.state.put(obj, NAMELESS_ROW, None)
+    assert await claims_on(b, obj) == ()
+    await fails(b.take(lock(obj), wait=True), errno.ENOLCK)
+
+
+async def test_who_may_not_open_a_removed_file_cannot_hold_it_up(site, clock):
     a, b = site(), site()
     obj = await a.create(mode=0o600)
+    assert await a.take(lock(obj))
     await remove(a)
-    if is_listed:
-        assert await a.take(lock(obj))
     only_as(b, BOB)
-    claims, real = Claims(b.link, b.core.client).lasting(lambda: 3600, bytes), Claims._update
-    last = await claims.look(obj, BOB)
-    access = ACCESS.pack(ALICE.uid, ALICE.gid, 0o666 if lies else 0o600)
-    own = Claim(b.core.client.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,), access=access)
+    claims, (claim,) = Claims(b.link, b.core.client), await claims_on(a, obj)
+    views = [await call(obj, claim, BOB) for call in (claims.ask, claims.revoke)]
+    views.append(await claims.publish(obj, claim_of(b), BOB, is_new=True))
+    assert {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
+    await a.locks.unlock(lock(obj))
 
-    async def forging(*arguments):
-        return (await real(*arguments))._replace(access=access, claims=(own,))
 
-    with monkeypatch.context() as patch:
-        patch.setattr(Claims, "_update", forging)
-        views = [await claims.revoke(obj, claim, BOB) for claim in last.claims]
-        views.append(await claims.publish(obj, own, BOB, is_new=True))
-    assert lies or {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
-    with trio.fail_after(1):
-        assert await a.take(lock(obj))
-        await trio.sleep(0.5)
-        await a.locks.unlock(lock(obj))
+async def test_the_claims_of_a_reader_make_no_request_of_the_holder_longer(site, clock):
+    a, reader = site(), site()
+    obj, sizes, update = await a.create(mode=0o644), [], a.link.update
+    starts = range(END - HELD_MAX, END)
+    spans = tuple(Span(Kind.RECORD, at, at + 1, False, 1 << 62, b"h" * HOST_BYTES_MAX) for at in starts)
+    for number in range(CLIENT_CLAIMS_MAX):
+        claim = claim_of(reader, number, spans)
+        assert not (await Claims(reader.core, reader.core.client).publish(obj, claim, BOB, is_new=True)).status
+    a.link.update = lambda call: (sizes.append(len(call.argument)), update(call))[1]
+    assert await a.take(lock(obj, end=1))
+    await remove(reader)
+    await a.locks.unlock(lock(obj))
+    await trio.sleep(2 * IDLE_S)
+    assert a.locker.keepers == {}
+    assert len(sizes) == 3
+    assert max(sizes) < 100
 
 
 @pytest.mark.parametrize("change", [sattr3(mode=0o666), sattr3(mode=0), sattr3(uid=BOB.uid)])
@@ -214,7 +229,7 @@ async def test_a_lock_passes_on_after_a_chmod_or_chown_and_the_removal(site, clo
     assert await a.take(lock(obj))
     assert not (await b.service.setattr(SUPERUSER, obj, change)).status
     await remove(b)
-    await trio.sleep(RENEW_S + IDLE_S)
+    await trio.sleep(2 * IDLE_S)
     assert not await b.take(lock(obj), BOB)
     if dies:
         a.link.is_up = False
@@ -229,67 +244,3 @@ async def test_a_lock_outlasts_a_rename_over_its_file(site, clock):
     assert await a.take(lock(obj))
     assert not (await b.service.rename(SUPERUSER, ROOT, b"g", ROOT, b"f")).status
     assert not await b.take(lock(obj))
-
-
-@pytest.mark.usefixtures("small_annex")
-async def test_a_revoked_claim_does_not_come_back(site, clock):
-    a, b = site(client=2), site(client=2)
-    obj, other = await a.create(), await a.create(b"g")
-    assert await a.take(lock(obj))
-    a.link.is_up = False
-    await remove(b)
-    await remove(b, b"g")
-    assert await b.take(lock(obj))
-    await b.locks.unlock(lock(obj))
-    await trio.sleep(1)
-    await b.locker.request(lock(other), ALICE).wait(1)
-    await b.locker.close()
-    a.link.is_up = True
-    await trio.sleep(1)
-    await fails(a.locks.unlock(lock(obj)))
-
-
-@pytest.mark.usefixtures("small_annex")
-async def test_a_full_annex_refuses_until_a_file_is_unlocked_or_long_untouched(site, clock):
-    a, b = site(client=2), site(client=2)
-    files = [await a.create(name) for name in (b"f", b"g", b"h")]
-    for name in (b"f", b"g", b"h"):
-        await remove(a, name)
-    assert await a.take(lock(files[0]))
-    await fails(b.take(lock(files[1])), errno.ENOLCK)
-    await a.locker.close()
-    assert await b.take(lock(files[1]))
-    b.link.is_up = False
-    a.core.state.now += annex.KEPT_NS
-    assert await site(client=2).take(lock(files[2]))
-
-
-@pytest.mark.usefixtures("small_annex")
-async def test_a_client_cannot_fill_an_annex_for_others(site, clock):
-    greedy, a = site(), site()
-    files = [await a.create(name) for name in (b"f", b"g")]
-    for name in (b"f", b"g"):
-        await remove(a, name)
-    assert await greedy.take(lock(files[0]))
-    await fails(greedy.take(lock(files[1])), errno.ENOLCK)
-    assert await a.take(lock(files[1]))
-    assert not await a.take(lock(files[0]))
-    assert not await greedy.take(lock(files[1]))
-
-
-@pytest.mark.parametrize(
-    "odd", [{"name": b"\xff" * 24}, {"name": b"short"}, {"asked": 1 << 63}, {"held": ((9,),)}, {"access": b""}]
-)
-async def test_an_annex_takes_only_claims_that_others_can_read_and_ask(site, clock, monkeypatch, odd):
-    a = site()
-    obj, claim = await a.create(), Claim(a.core.client.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,))
-    claim = claim._replace(access=ACCESS.pack(0, 0, 0o666))
-    await remove(a)
-    real = Claims._update
-
-    async def forging(*arguments):
-        return (await real(*arguments))._replace(claims=(claim._replace(**odd),))
-
-    monkeypatch.setattr(Claims, "_update", forging)
-    with pytest.raises((ValueError, TypeError), match=r"out of bounds|not a span"):
-        await Claims(a.core, a.core.client).lasting(lambda: 3600, bytes).publish(obj, claim, ALICE, is_new=True)

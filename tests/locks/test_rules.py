@@ -401,7 +401,7 @@ async def test_who_may_not_open_a_file_cannot_hold_it_up(site, clock):
 
     claims = Claims(AsBob(), b.core.client)
     own = claim._replace(name=b.core.client.to_bytes(4, "big") + bytes(20), held=(), wanted=claim.held)
-    views = [await claims.question(obj, claim, BOB), await claims.revoke(obj, claim, BOB)]
+    views = [await claims.ask(obj, claim, BOB), await claims.revoke(obj, claim, BOB)]
     views.append(await claims.publish(obj, own, BOB, is_new=True))
     assert {view.status for view in views} == {nfsstat3.NFS3ERR_ACCES}
     assert await claims_on(a, obj) == (claim,)

@@ -14,10 +14,9 @@ from typing import Any
 import msgpack
 
 from qunfs.objects import REGISTRY, locks, receipts
-from qunfs.objects.annex import ANNEXED, IN_ANNEX
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
-from qunfs.objects.lock_names import annex_of, bell_of, ledger_of
+from qunfs.objects.lock_names import bell_of, ledger_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
@@ -77,7 +76,7 @@ class Tree:
         for obj in (directory, file):
             self.state.put(obj, b"x" + XATTRS[0], b"v")
         self.locked = file
-        self.apply(self.run(PUBLISH, (CLAIMS[0], True, True, 0, True, b"", (), (), ()), {file}, owner)[1])
+        self.apply(self.run(PUBLISH, (CLAIMS[0], True, True, False, 0, True, b"", (), (), ()), {file}, owner)[1])
 
     def new(self, *, directory: bool) -> int:
         """An id that nothing has."""
@@ -104,7 +103,7 @@ class Tree:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
         else:
             now = START_NS + self.sequence
-            has_lease = method.startswith(("lease.", IN_ANNEX)) or method.endswith(PUBLISH)
+            has_lease = method.startswith(("lease.", UNLESS)) or method.endswith(PUBLISH)
             lease = _lease(self.serial + (method == "lease.open")) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
@@ -312,8 +311,8 @@ def _spans() -> tuple[Any, ...]:
 
 
 def _published(_tree: Tree) -> tuple[Any, ...]:
-    is_new, is_greedy, is_exact = (rng.random() < 0.6 for _ in range(3))
-    return rng.choice(CLAIMS), is_new, is_greedy, rng.randrange(3), is_exact, b"label", _spans(), _spans(), _spans()
+    *flags, is_exact = (rng.random() < 0.6 for _ in range(4))
+    return rng.choice(CLAIMS), *flags, rng.randrange(3), is_exact, b"label", _spans(), _spans(), _spans()
 
 
 def _fenced(method: str, tree: Tree) -> tuple[Any, ...]:
@@ -326,11 +325,6 @@ def _access() -> bytes:
 
 def _guarded(method: str, tree: Tree) -> tuple[Any, ...]:
     return guard_of(0, [_mostly([CLAIMS[0][:-1] + b"x"], CLAIMS) + _access()]), *ARGUMENTS[method](tree)
-
-
-def _annexed(method: str, tree: Tree) -> tuple[Any, ...]:
-    last = ((CLAIMS[0], 1, 0, True, b"label", _spans(), _spans(), _spans(), _access()),)
-    return tree.locked, _access(), _mostly([msgpack.packb(last)], [b""]), ARGUMENTS[method](tree)
 
 
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
@@ -392,7 +386,6 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lock.revoke": lambda _: (rng.choice(CLAIMS), rng.randrange(3)),
     **{locks.UNDER + method: partial(_fenced, method) for method in locks.FENCED},
     **{UNLESS + method: partial(_guarded, method) for method in GUARDED},
-    **{IN_ANNEX + method: partial(_annexed, method) for method in ANNEXED},
     "once.find": lambda _: (_tag(), _mostly([START_NS], VALUES)),
     **{f"once.{method}": partial(_tagged, method) for method in receipts.METHODS},
     "topo.fetch": _nothing,
@@ -409,8 +402,6 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {_there(tree) if name == "take" else object_of(_lease(0))}
     if method.startswith(UNLESS):
         return _named(tree, method.removeprefix(UNLESS), argument[1:]) | {ledger_of(9)}
-    if method.startswith(IN_ANNEX):
-        return _named(tree, method.removeprefix(IN_ANNEX), argument[3]) - {tree.locked} | {annex_of(tree.locked)}
     if kind == "lock":
         file, bell = tree.locked, bell_of(9)
         return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, ledger_of(9)}}.get(name, {file})

@@ -86,7 +86,7 @@ class Intruder(Process):
     async def _trespassing(self, obj: int, victim: Claim | None) -> bool:
         views = [await self._publish(obj, self._own(wanted=(EVERYTHING,)))]
         if victim is not None:
-            views += [await call(obj, victim, MALLORY) for call in (self._claims.question, self._claims.revoke)]
+            views += [await call(obj, victim, MALLORY) for call in (self._claims.ask, self._claims.revoke)]
         if any(map(_is_ok, views)):
             raise Violation(f"rights: {self.address} has changed the claims on a file that it may not open")
         return victim is not None

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from hashlib import blake2b
 from typing import Final
 
@@ -23,19 +23,12 @@ class ServerLocks:
     data: FileData
     """To be set before the first lock.  It uses :attr:`service`, as all of the server does."""
 
-    def __init__(
-        self,
-        service: MetadataService,
-        client: int,
-        store: ContentStore,
-        nursery: trio.Nursery,
-        bury_after_s: Callable[[], float],
-    ) -> None:
+    def __init__(self, service: MetadataService, client: int, store: ContentStore, nursery: trio.Nursery) -> None:
         """Whoever has this very folder is the next run of this locker, also on another machine; a copy is not."""
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
         label = f"{socket.gethostname()}:{os.getpid()} nfs"
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
-        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, bury_after_s)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label)
         self.service: Final = service.through(Fence(service.core, self.locker))
 
     async def refresh(self, obj: int) -> None:
@@ -51,7 +44,7 @@ class ServerLocks:
 
 
 def server_locks(
-    service: MetadataService, client: int, store: ContentStore, bury_after_s: Callable[[], float]
+    service: MetadataService, client: int, store: ContentStore
 ) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
     """What clients hold stays claimed afterwards: they reclaim it from the next run."""
-    return running_locker(lambda tasks: ServerLocks(service, client, store, tasks, bury_after_s), keep=True)
+    return running_locker(lambda tasks: ServerLocks(service, client, store, tasks), keep=True)

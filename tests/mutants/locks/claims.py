@@ -3,8 +3,9 @@
 from unittest.mock import ANY
 
 from qunfs.locks.keeper import Keeper
-from qunfs.locks.surroundings import Moment
-from qunfs.objects import annex, locks
+from qunfs.objects import locks, nameless
+from qunfs.protocol.model.removal import make_final
+from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.locking import FileLocks
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -121,39 +122,46 @@ def failed_commits_cost_the_lock() -> None:
     replace(Keeper._doom, lambda self, _: self.lose(), inside=Keeper._settle)
 
 
-@mutant("6: claims outlast their file", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
-def annexes_begin_empty() -> None:
-    """A waiter gets the lock at the removal."""
-    returns(locks.restore, None)
+@mutant("6: claims outlast their file's name", WHERE, f"{REMOVED}::test_waiters_go_on_waiting_and_then_take_turns")
+def removals_end_claims() -> None:
+    """A holder loses its lock when somebody removes the file."""
+    replace(nameless.end_unless_claimed, lambda view, now, _: make_final(view, now))
 
 
-@mutant("6: and its burial", WHERE, f"{REMOVED}::test_a_lock_outlasts_the_burial_of_its_file")
-def claims_are_never_renewed() -> None:
-    """An hour after the removal, another gets the lock too."""
-    returns(Moment.is_within, True, inside=Keeper._step)
+@mutant("6: the file ends with the last", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
+def nameless_files_never_end() -> None:
+    """No lock file is ever buried."""
+    returns(nameless.end_unless_claimed, None, inside=locks._File.write)
 
 
-@mutant("6: a revocation is not forgotten", WHERE, f"{REMOVED}::test_a_revoked_claim_does_not_come_back")
-def annexes_forget_revocations() -> None:
-    """A holder goes on whose lock another has had."""
-    annex.KEPT_NS = 0
+@mutant("6: which lingers", WHERE, f"{REMOVED}::test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock")
+def no_claim_lingers() -> None:
+    """A program that takes turns by a lock file gets ENOLCK."""
+    returns(Keeper._lingers, False)
 
 
-STRANGER = f"{REMOVED}::test_who_may_not_open_a_removed_file_cannot_hold_it_up"
+@mutant("6: for a while", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
+def claims_linger_for_ever() -> None:
+    """A mount keeps a claim on every lock file that it has used."""
+    returns(Keeper._is_unused_for, False, inside=Keeper._lingers)
 
 
-@mutant("6: only who may open a file lists it", WHERE, STRANGER)
-def anybody_lists_a_removed_file() -> None:
-    """With a claim of his own among its last ones."""
-    annex.door_of = lambda *_: b"o"
+FINAL = f"{REMOVED}::test_only_its_remover_locks_a_file_that_was_removed_without_claims"
 
 
-@mutant("6: the access is part of the key", WHERE, STRANGER)
-def annexes_believe_the_access() -> None:
-    """Whoever says that he may open a removed file can lock it."""
+@mutant("7: the remover locks a final file", WHERE, FINAL)
+def nobody_locks_a_final_file() -> None:
+    """No temporary file can be locked."""
+    returns(FileLocks._has_removed, False)
 
-    def without_access(real, part, view, file, is_listed) -> None:
-        real(part, view, file, is_listed)
-        part._prefix = part._prefix.removesuffix(part._access)
 
-    wrap(annex._Part.__init__, without_access)
+@mutant("7: and nobody else", WHERE, FINAL)
+def everybody_locks_a_final_file() -> None:
+    """Two mounts grant the same lock."""
+    returns(FileLocks._has_removed, True)
+
+
+@mutant("7: once the replicas agree", WHERE, f"{REMOVED}::test_a_queued_removal_that_is_refused_gives_no_right_to_lock")
+def queued_removals_count() -> None:
+    """The same, if both have removed the file."""
+    replace(Gathering.afterwards, lambda _self, _obj, action: action())

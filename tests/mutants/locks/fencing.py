@@ -179,12 +179,6 @@ def ledgers_have_one_door() -> None:
     returns(revocations._doors, [b"o"])
 
 
-@mutant("5: nor made up", WHERE, f"{QUEUED}::test_a_revocation_that_is_made_up_in_an_annex_refuses_nothing")
-def annexes_revoke_for_the_owner() -> None:
-    """The same, without opening any."""
-    returns(revocations.door_of, b"o", inside=locks.revoke)
-
-
 @mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
 def restarts_wait_for_themselves() -> None:
     """A mount that starts again waits 20 s for each of its old locks."""

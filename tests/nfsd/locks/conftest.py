@@ -84,7 +84,7 @@ class Site:
         """One life of the server; gives the clients ann and bob."""
         with contextlib.closing(ContentStore(self.folder)) as store, listen("127.0.0.1", 0) as listener:
             callbacks = Callbacks("127.0.0.1", self._portmap_port)
-            async with server_locks(self.house.service, self.house.core.client, store, lambda: 3600) as locks:
+            async with server_locks(self.house.service, self.house.core.client, store) as locks:
                 self.service, locks.data = locks.service, FileData(locks.service, store)
                 self.locks = LockManager(locks.locker, ROOT_USER, self.folder, callbacks, grace_s, LockBounds(**bounds))
                 self.server = NfsServer(locks.service, self.access, locks.data, ROOT_USER, locks=self.locks)

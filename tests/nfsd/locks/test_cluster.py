@@ -93,9 +93,9 @@ class Daemons:
 
 
 @contextlib.asynccontextmanager
-async def until_killed(service, client, store, bury_after_s):
+async def until_killed(service, client, store):
     async with trio.open_nursery() as tasks:
-        yield ServerLocks(service, client, store, tasks, bury_after_s)
+        yield ServerLocks(service, client, store, tasks)
         tasks.cancel_scope.cancel()
 
 
@@ -116,7 +116,7 @@ class Cluster:
         folder = self.folder / str(number)
         with contextlib.closing(ContentStore(folder)) as store:
             async with (
-                life(self.service(number), number, store, lambda: 3600) as locks,
+                life(self.service(number), number, store) as locks,
                 trio.open_nursery() as tasks,
             ):
                 replication = Replication(Vault(self.blocks, SEAL), lambda: None, tasks)
@@ -146,7 +146,7 @@ async def cluster(tmp_path):
     made = Cluster(tmp_path)
     made.obj = await made.house.make(await made.house.make_dir(ROOT, b"d"), b"file", mode=0o666)
     with contextlib.closing(ContentStore(tmp_path / "mount")) as store:
-        async with until_killed(made.service(4), 4, store, lambda: 3600) as locks:
+        async with until_killed(made.service(4), 4, store) as locks:
             made.mount, locks.data = locks.locker, FileData(locks.service, store)
             yield made
 
