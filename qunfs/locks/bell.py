@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from qunfs.locks.claims import Claims
-from qunfs.locks.surroundings import Moment, Runtime
+from qunfs.locks.surroundings import LONG_AGO, Moment, Runtime
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
@@ -22,7 +22,7 @@ class Bell:
 
     def __init__(self, claims: Claims, runtime: Runtime, rung: Callable[[Sequence[int], bool], None]) -> None:
         self._claims, self._runtime, self._rung = claims, runtime, rung
-        self.heard = runtime.now()
+        self.heard = LONG_AGO
         """All rings from before this have been told."""
         self.revoked = 0
         """At least so many claims of its client have been."""
@@ -34,7 +34,7 @@ class Bell:
     def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
         """To be called before a claim is made.  ``is_needed`` is true as long as there may be one."""
         if not self._is_listening:
-            self._is_listening, self._who, self.heard = True, who, self._runtime.now()
+            self._is_listening, self._who = True, who
             self._runtime.spawn(lambda: self._listen(is_needed))
 
     def vouch(self, who: Credentials) -> None:
@@ -51,6 +51,11 @@ class Bell:
             is_eager = self._runtime.now().monotonic < self._eager_until
             await self._runtime.signal().wait(EAGER_S if is_eager else LISTEN_S)
         self._is_listening = False
+
+    async def catch_up(self) -> None:
+        """Hear the bell unless that was done lately.  An old count of revocations would spoil guards."""
+        if not self.heard.is_within(RELY_S, self._runtime.now()):
+            await self.hear()
 
     async def hear(self) -> None:
         """Query the bell once."""

@@ -357,6 +357,7 @@ class Keeper:
             self._spent = claim.held
 
     async def _refresh(self, gainers: Sequence[Request]) -> bool:
+        await self._shared.bell.catch_up()
         error = await self._patiently(lambda: self._shared.cached.refresh(self.obj))
         if error is not None:
             self._refuse(gainers, NoLocks(f"the file cannot be read anew: {error}"))

@@ -1,11 +1,10 @@
 """How long one claim can be relied on (docs/internals/locks.md).  No I/O."""
 
-import math
 from typing import NamedTuple
 
 from qunfs.locks.bell import RELY_S, Bell
 from qunfs.locks.claims import Claim
-from qunfs.locks.surroundings import Moment
+from qunfs.locks.surroundings import LONG_AGO, Moment
 
 
 class Sight(NamedTuple):
@@ -45,7 +44,7 @@ class Reliance:
 
     def end(self) -> None:
         """After a ring: nothing is known of the claim's past."""
-        self._confirmed, self._sight = Moment(-math.inf, 0), None
+        self._confirmed, self._sight = LONG_AGO, None
 
     def _since(self) -> Moment:
         """The bell speaks only for claims whose rings are all answered."""

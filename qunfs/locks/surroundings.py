@@ -1,7 +1,8 @@
 """All that a locker needs besides the update core.  A mount gives it trio and its files, the simulator its own."""
 
+import math
 from collections.abc import Callable, Collection, Coroutine
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 
 class Moment(NamedTuple):
@@ -12,6 +13,9 @@ class Moment(NamedTuple):
 
     def is_within(self, seconds: float, now: "Moment") -> bool:
         return now.monotonic < self.monotonic + seconds and now.wall_ns < self.wall_ns + int(seconds * 1e9)
+
+
+LONG_AGO: Final = Moment(-math.inf, 0)
 
 
 class Signal(Protocol):

@@ -212,7 +212,7 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
-    note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context.credentials)
+    note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context)
     file.drop(name)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import msgpack
 import pytest
 import trio
 
@@ -12,9 +13,14 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY, revocations
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.ids import ROOT
-from qunfs.objects.locks import UNDER
+from qunfs.objects.lock_names import ledger_of
+from qunfs.objects.locks import HEAR, UNDER
 from qunfs.objects.revocations import UNLESS, guard_of
-from qunfs.protocol.model.operation import Credentials
+from qunfs.objects.state import ACCESS, LEDGER_ROW
+from qunfs.protocol.model.lease import new_lease
+from qunfs.protocol.model.operation import Context, Credentials
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.contents.conftest import ALICE, BOB
 from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
 from tests.delegation.stage import Stage
@@ -107,6 +113,82 @@ def test_a_flood_refuses_nothing_under_a_file_that_its_author_may_not_open(stage
     assert holder.knows(under(claim_by(holder), chmod(FILE, 0o600)))
     holder.flush()
     assert (stage.other.mode_of(FILE) == 0o600) == lands
+
+
+def claim_of(number, uid=1000, mode=0o600):
+    """As a guard has it."""
+    return number.to_bytes(24, "big") + ACCESS.pack(uid, uid, mode)
+
+
+def note(ledger, claim, now=0):
+    revocations.note_revocation(ledger, claim[:24], claim[24:], Context((), None, Credentials(0, 0), now))
+
+
+def names_in(ledger):
+    return sum(len(msgpack.unpackb(row)[1]) for key, row in ledger.scan(LEDGER_ROW) if key != LEDGER_ROW)
+
+
+@pytest.fixture
+def ledger(monkeypatch):
+    monkeypatch.setattr(revocations, "REVOKED_MAX", 8)
+    return Overlay(NO_ROWS, b"", {})
+
+
+@pytest.mark.parametrize("doors", [1, 3, 50])
+def test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass(ledger, doors):
+    claims = [claim_of(number, 1 + number % doors) for number in range(100)]
+    for count, claim in enumerate(claims, 1):
+        note(ledger, claim)
+        assert not any(revocations._holds(guard_of(known, [claims[known]]), ledger) for known in range(count))
+    assert names_in(ledger) == 8
+    assert len(list(ledger.scan(LEDGER_ROW))) == 1 + min(doors, 8)
+    assert revocations._holds(guard_of(100, [claim_of(100, 1)]), ledger)
+
+
+def test_a_flood_through_one_door_takes_nothing_from_another(ledger):
+    note(ledger, claim_of(0))
+    for number in range(1, 50):
+        note(ledger, claim_of(number, 666))
+    assert revocations._holds(guard_of(0, [claim_of(50)]), ledger)
+
+
+def test_a_ledger_forgets_old_names_and_doors(ledger):
+    for number, now in enumerate((0, 1, 1 + revocations.KEPT_NS)):
+        note(ledger, claim_of(number, 1 + number), now)
+    assert (names_in(ledger), len(list(ledger.scan(LEDGER_ROW)))) == (2, 3)
+    assert not revocations._holds(guard_of(0, [claim_of(0, 1)]), ledger)
+    assert revocations._holds(guard_of(1, [claim_of(3, 1)]), ledger)
+
+
+def test_a_ledger_without_times_goes_on(ledger):
+    ledger.put(LEDGER_ROW, (1).to_bytes(8, "big"))
+    ledger.put(LEDGER_ROW + b"u1000", pack((0, [(claim_of(0)[:24], 1)])))
+    for number in (1, 2):
+        assert [revocations._holds(guard_of(0, [claim_of(one)]), ledger) for one in (0, 9)] == [False, True]
+        note(ledger, claim_of(number), 2 * revocations.KEPT_NS)
+
+
+def test_a_guard_names_only_the_ledger_of_its_own_client():
+    argument = (guard_of(0, [(2).to_bytes(4, "big") + claim_of(0)[4:]]),)
+    context = Context((FILE, ledger_of(2)), argument, USER, 0, new_lease(1, b"tag", 1))
+    with pytest.raises(ValueError, match="the caller's ledger"):
+        REGISTRY.find(UNLESS + "attr.setattr", 1).body({}, context)
+
+
+async def test_no_lock_is_granted_before_the_count_of_revocations_is_known(site, clock):
+    a, b = site(client=2), site(client=2)
+    old, obj = await a.create(), await a.create(b"g")
+    assert await b.take(lock(old))
+    await revoke(a, old)
+    query = a.link.query
+
+    async def slow(*calls):
+        await trio.sleep(1 if calls[0].method == HEAR else 0)
+        return await query(*calls)
+
+    a.link.query = slow
+    assert await a.take(lock(obj))
+    assert a.locker.bell.revoked == 1
 
 
 @pytest.mark.parametrize(("at_first", "then"), [(0o600, 0o666), (0o604, 0o604), (0o640, 0o640)])

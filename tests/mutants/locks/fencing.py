@@ -15,7 +15,7 @@ from qunfs.objects import locks, revocations
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import Context
 from qunfs.vfs.files import Files
-from tests.mutants.locks.claims import HARD, RULES
+from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -177,6 +177,43 @@ def ledgers_forget_in_silence() -> None:
 def ledgers_have_one_door() -> None:
     """Whoever may open one file has updates refused that were queued under any."""
     returns(revocations._doors, [b"o"])
+
+
+BOUNDED = f"{QUEUED}::test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass"
+
+
+@mutant("5: a ledger is bounded", WHERE, BOUNDED)
+def ledgers_grow() -> None:
+    """A client makes its ledger as long as it likes."""
+    revocations.range = lambda *bounds: range(*bounds) if len(bounds) > 1 else ()
+
+
+@mutant("5: it knows of doors that it has dropped", WHERE, BOUNDED)
+def ledgers_drop_doors_in_silence() -> None:
+    """A journal is sent over the next holder's work."""
+    wrap(revocations._counts, lambda real, ledger: (real(ledger)[0], 0))
+
+
+@mutant("5: names expire", WHERE, f"{QUEUED}::test_a_ledger_forgets_old_names_and_doors")
+def ledgers_keep_old_names() -> None:
+    """A ledger that was full once stays so."""
+
+    def timeless(real: Callable[..., Any], ledger: object, name: bytes, access: bytes, context: Context) -> None:
+        real(ledger, name, access, Context(context.objects, context.argument, context.credentials, 0))
+
+    wrap(revocations.note_revocation, timeless)
+
+
+@mutant("5: a client has one ledger", WHERE, f"{QUEUED}::test_a_guard_names_only_the_ledger_of_its_own_client")
+def guards_name_any_ledger() -> None:
+    """A client makes ledgers for clients that do not exist."""
+    revocations.holder_of = lambda _: 2
+
+
+@mutant("5: the count is fresh", WHERE, f"{QUEUED}::test_no_lock_is_granted_before_the_count_of_revocations_is_known")
+def guards_have_an_old_count() -> None:
+    """Updates are dropped because the ledger has forgotten a revocation of long ago."""
+    replace(Bell.catch_up, _nothing)
 
 
 @mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
