@@ -27,6 +27,7 @@ from qunfs.block_server.supervisor import end_with
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
+from qunfs.fsck.ending import end_nameless
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.calls import query_call
@@ -117,6 +118,7 @@ async def _collect(survey: Survey, shortage: Shortage) -> str:
     times = survey.core.cluster.times
     grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
     done = await collect(survey, int(grace_s * 1e9))
+    await end_nameless(survey.core, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
     if freed and grace_s < times.gc_grace_s:

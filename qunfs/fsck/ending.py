@@ -1,18 +1,21 @@
 """Removed objects that replicas cannot bury by themselves.
 
 What an earlier release has removed has no final version.  And if a replica that took part in a removal is down, another
-has to hear of that removal first.
+has to hear of that removal first.  A nameless file waits for its last claim, whose holder may be dead.
 """
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 import trio
 
+from qunfs.locks.claims import Claims, View
 from qunfs.nfs.calls import parse_answer, query_call
-from qunfs.objects.ids import type_of
-from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown
+from qunfs.objects.ids import is_file, type_of
+from qunfs.objects.revocations import KEPT_NS
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.scan.census import Listing
 from qunfs.scan.lagging import refresh
@@ -45,5 +48,32 @@ async def end_removed(core: QueryUpdate, listing: Listing, on_progress: Callable
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
+    await end_nameless(core, absent)
     await refresh(core, listing.missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
     return ended
+
+
+async def end_nameless(core: QueryUpdate, absent: Sequence[int]) -> None:
+    """Ask the claims on removed files, and revoke those that have been silent for longer than a journal waits.
+
+    Nobody wants these locks, so an earlier revocation would only drop what a stopped mount has queued under them.
+    """
+    claims, files = Claims(core, 0), [obj for obj in absent if is_file(obj)]
+    for start in range(0, len(files), _READ_TOGETHER):
+        for obj, view in await _views(claims, files[start : start + _READ_TOGETHER]):
+            for claim in view.claims:
+                with suppress(OperationRefused, OutcomeUnknown):  # The next run tries again.
+                    if claim.answered == claim.asked:
+                        await claims.ask(obj, claim, SUPERUSER)
+                    elif time.time_ns() > view.changed_ns + KEPT_NS:
+                        await claims.revoke(obj, claim, SUPERUSER, unless_answered=claim.asked)
+
+
+async def _views(claims: Claims, files: Sequence[int]) -> list[tuple[int, View]]:
+    """Those that have a name are left out, and so is what is no file although its id says so."""
+    try:
+        views = await claims.look_at(files, SUPERUSER)
+    except WrongType:
+        half = len(files) // 2
+        return await _views(claims, files[:half]) + await _views(claims, files[half:]) if half else []
+    return [(obj, view) for obj, view in zip(files, views, strict=True) if view.changed_ns]

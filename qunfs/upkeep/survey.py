@@ -3,7 +3,8 @@
 Files are found by their ids, in the replicas' own lists: a walk by names would miss what is renamed meanwhile.
 """
 
-from collections.abc import Callable, Sequence
+from array import array
+from collections.abc import Callable, MutableSequence, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -49,6 +50,8 @@ class Survey:
     """Whether a file names a node that no server has served."""
     litter: dict[int, int] = field(default_factory=dict)
     """By a client's number, how many objects it has littered at least."""
+    absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
+    """The removed objects that replicas still list."""
     _mistyped: list[int] = field(default_factory=list)
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
@@ -56,6 +59,7 @@ class Survey:
         await self._require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
         census = Census(self.core, self.holders.quorums, self._say, on_unsettled, everything=settle)
+        census.on_absent = lambda obj, _: self.absent.append(obj)
         await census.take(self.inventory.note_listed)
         if settle:
             await self._settle(census.answering)

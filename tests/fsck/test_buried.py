@@ -1,12 +1,18 @@
 """Checks, collections and rebuilds among removed and buried objects."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from qunfs.fsck import ending
 from qunfs.fsck.ending import end_removed
 from qunfs.fsck.findings import Kind
+from qunfs.locks.claims import Claim, Claims
+from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import invocation
 from qunfs.objects.ids import ROOT
+from qunfs.objects.revocations import KEPT_NS
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.scan.census import list_namespace
@@ -51,6 +57,49 @@ async def test_what_an_earlier_release_has_removed_is_ended_and_then_buried(yard
     assert (await end(yard), await end(yard)) == (1, 0)
     bury(yard)
     assert [tombstones(yard, obj) for obj in (live, new, old)] == [0, 5, 6]
+
+
+CLAIM = Claim(yards.KEEPER.to_bytes(4, "big") + bytes(20), held=(EVERYTHING,))
+
+
+async def nameless(yard) -> int:
+    obj = await yard.create(b"locked")
+    await Claims(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)
+    assert (await yard.service.remove(SUPERUSER, ROOT, b"locked")).status is nfsstat3.NFS3_OK
+    return obj
+
+
+async def test_a_nameless_file_is_removed_for_all_tools_and_buried_after_its_last_claim(yard):
+    live, obj = await yard.create(b"live"), await nameless(yard)
+    report = await yard.fsck()
+    assert (report.faults, report.unseen, report.litter, report.files) == ([], 0, {}, 1)
+    assert await yard.survey(settle=True) == ({live: b""}, {})
+    await yard.dump()
+    bury(yard)
+    assert tombstones(yard, obj) == 0
+    yard.fill_disks()
+    assert not (await Claims(yard, yards.KEEPER).publish(obj, CLAIM._replace(held=()), SUPERUSER)).status
+    bury(yard)
+    assert tombstones(yard, obj) >= 5
+
+
+@pytest.mark.parametrize("answers", [False, True])
+async def test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file(yard, monkeypatch, answers):
+    obj, claims = await nameless(yard), Claims(yard, yards.KEEPER)
+    yard.send(yard.on_unused([obj + 6]), range(6))
+
+    async def is_claimed_after_a_run(later_ns: int) -> bool:
+        monkeypatch.setattr(ending, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + later_ns))
+        await end(yard)
+        return bool((await claims.look(obj, SUPERUSER)).claims)
+
+    assert await is_claimed_after_a_run(2 * KEPT_NS)
+    assert await is_claimed_after_a_run(KEPT_NS - 3600 * 10**9)
+    if answers:
+        await claims.publish(obj, CLAIM._replace(answered=1), SUPERUSER)
+    assert await is_claimed_after_a_run(2 * KEPT_NS) == answers
+    bury(yard)
+    assert bool(tombstones(yard, obj)) != answers
 
 
 async def test_another_replica_stands_in_for_one_that_is_down(yard):

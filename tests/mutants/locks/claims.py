@@ -2,8 +2,9 @@
 
 from unittest.mock import ANY
 
+from qunfs.fsck import ending
 from qunfs.locks.keeper import Keeper
-from qunfs.objects import locks, nameless
+from qunfs.objects import checking, locks, nameless
 from qunfs.protocol.model.removal import make_final
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.locking import FileLocks
@@ -144,6 +145,27 @@ def no_claim_lingers() -> None:
 def claims_linger_for_ever() -> None:
     """A mount keeps a claim on every lock file that it has used."""
     returns(Keeper._is_unused_for, False, inside=Keeper._lingers)
+
+
+SILENT = "tests/fsck/test_buried.py::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
+
+
+@mutant("8: dead claims are ended", WHERE, SILENT)
+def dead_claims_keep_their_file() -> None:
+    """The lock files of a killed mount are never buried."""
+    replace(ending.end_nameless, _nothing)
+
+
+@mutant("8: when no journal waits any more", WHERE, SILENT)
+def silent_claims_are_ended_at_once() -> None:
+    """A mount that is away for a night loses what it has queued."""
+    ending.KEPT_NS = 0
+
+
+@mutant("8: and no file that has claims", WHERE, SILENT)
+def compacting_ends_nameless_files() -> None:
+    """A holder that lives loses its lock."""
+    returns(nameless.last_of, (b"", 0), inside=checking.may_end)
 
 
 FINAL = f"{REMOVED}::test_only_its_remover_locks_a_file_that_was_removed_without_claims"
