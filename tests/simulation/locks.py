@@ -46,6 +46,11 @@ class LocksWorld(FilesWorld):
         """These runs take longer, for the queries of leases."""
         return self.plan.seed % 7 in (3, 6)
 
+    @property
+    def removes(self) -> bool:
+        """Whether the second file is only a lock file, which is removed at some step."""
+        return self.plan.seed % 4 == 2
+
     # ---- making it
 
     async def _make_tree(self, service: MetadataService) -> Tree:
@@ -118,7 +123,10 @@ class LocksWorld(FilesWorld):
             client.start()
         self.clock.after(self._fault_every_s, self._fault)
         troubled = self.chance.sample(range(STEPS), self.chance.choice((1, 1, 2)))
+        removal = self.chance.randrange(STEPS) if self.removes else None
         for step in range(STEPS):
+            if step == removal:
+                self._remove_lock_file()
             if step in troubled:
                 self._trouble(self.chance.choice(TROUBLES))
             else:
@@ -136,7 +144,30 @@ class LocksWorld(FilesWorld):
             return like._replace(owner=pid, pid=pid, uid=uid)
         kind, start = chance.choice((Kind.RECORD,) * 4 + (Kind.FLOCK, Kind.FLOCK, Kind.BOTH)), chance.randrange(CELLS)
         start, end = (start, chance.choice((start + 1, start + 2, END))) if kind is Kind.RECORD else (0, END)
-        return Lock(self.files[chance.random() < 0.25], pid, start, end, chance.random() < 0.75, kind, pid, uid=uid)
+        obj = self.files[chance.random() < 0.25]
+        if self.removes:
+            obj = self.files[kind is Kind.FLOCK]
+        return Lock(obj, pid, start, end, chance.random() < 0.75, kind, pid, uid=uid)
+
+    def _record_lock(self) -> Lock:
+        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+        return lock._replace(obj=self.files[0]) if self.removes else lock
+
+    def _remove_lock_file(self) -> None:
+        """One program holds it, and others want it before and afterwards."""
+        lock = self._record_lock()._replace(obj=self.files[1], kind=Kind.FLOCK)
+        holder, remover = self.chance.choice(self.sites), self.chance.choice(self.sites)
+
+        async def remove() -> None:
+            with contextlib.suppress(OSError, OutcomeUnknown):
+                await remover.service.remove(CRED, ROOT, b"private")
+
+        holder.run(lock, "wait", self.chance.choice((0.01, 2.0)))
+        self._await_grant(lock)
+        remover.begin(remove)
+        for _ in range(3):
+            self.chance.choice(self.sites).run(self._lock(lock), self.chance.choice(HOWS), 0.01)
+            self._pass(self.chance.choice((0.0, 0.02, 0.5)))
 
     def _step(self) -> None:
         chance, site = self.chance, self.chance.choice(self.sites)
@@ -151,7 +182,7 @@ class LocksWorld(FilesWorld):
 
     def _crowd(self, site: Site) -> None:
         """Two programs hand a lock to each other while a third waits elsewhere."""
-        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+        lock = self._record_lock()
         other, first = self.chance.choice(self.sites), self._lock(lock)
         other.run(self._lock(lock), "wait")
         self._pass(0.05)
@@ -194,7 +225,7 @@ class LocksWorld(FilesWorld):
     def _break_by_hand(self) -> None:
         """The holder commits before it has heard of that, so only the replicas can stop it."""
         site, other = self.sites[:2]
-        lock = self._lock()._replace(exclusive=True, start=0, end=END, kind=Kind.RECORD)
+        lock = self._record_lock()
 
         async def commit() -> None:
             with contextlib.suppress(OSError, OutcomeUnknown):

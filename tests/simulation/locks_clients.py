@@ -189,7 +189,7 @@ class Site(Process):
         try:
             obstacle = await request.outcome()
         except NoLocks as error:
-            if self.world.seen["answers lost"] == lost:
+            if self.world.seen["answers lost"] == lost and not journal.is_final(lock.obj):
                 raise Violation(f"refusal: {attempt} gets {error}") from error
             raise
         if obstacle is not None:

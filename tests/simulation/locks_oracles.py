@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 import msgpack
 
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
-from qunfs.objects.state import CLAIM_ROWS, ROOT_ROW
+from qunfs.objects.state import ATTRIBUTES_ROW, CLAIM_ROWS, ROOT_ROW
+from qunfs.protocol.model.operation import FINAL_KEY
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation
 
@@ -231,7 +232,14 @@ class LocksJournal:
                     self._landed(new, old)
             if obj in self.claims:
                 rows = {key[len(CLAIM_ROWS) :]: row for key, row in state.items() if key.startswith(CLAIM_ROWS)}
+                if state and ATTRIBUTES_ROW not in state:
+                    self.seen["claims on nameless files"] += bool(rows)
+                    if bool(rows) == self.is_final(obj):
+                        raise Violation("bounds: a removed file does not end with its last claim")
                 self._claimed(obj, {name: msgpack.unpackb(row, use_list=False) for name, row in rows.items()})
+
+    def is_final(self, obj: int) -> bool:
+        return FINAL_KEY in self._world.oracles.state(obj)
 
     def _landed(self, stamp: int, over: int) -> None:
         """Of a file beside the locked one, a write that was on the wire may land until the next one has."""

@@ -62,6 +62,7 @@ _OF_LOCKS: Final = (
     "commits fenced",
     "queued updates fenced",
     "silent claims revoked",
+    "claims on nameless files",
     "claims of earlier runs revoked",
     "answers lost",
     "full disks",

@@ -15,11 +15,11 @@ def _plan(seed: int, b: int = 1) -> Plan:
     return Plan(seed, b, mode=("safety", "liveness")[seed % 2], workload="locks")
 
 
-@pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (3, 1), (5, 2), (1, 3)])
+@pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (3, 1), (2, 1), (5, 2), (1, 3)])
 def test_a_few_seeds(seed: int, b: int) -> None:
     """In 0 a holder's disk is full, in 32 it is suspended, and in 39 cut off while it writes to another file.
 
-    In 3 it is killed with updates in its journal.
+    In 3 it is killed with updates in its journal, and in 2 a lock file is removed.
     """
     outcome = run(_plan(seed, b))
     assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
