@@ -27,7 +27,7 @@ NO_SESSION: Final = bytes(SESSION_BYTES)
 TYPE_KEY: Final = b"\x00t"
 """Where an object's state has its type, which the first update fixes."""
 FINAL_KEY: Final = b"\x00z"
-"""Only the state of a removed object has this row: when it was removed, in ns as 8 bytes, and its remains."""
+"""Only the state of a removed object has this row: when it was removed, in ns as 8 bytes.  More may follow."""
 
 
 class Code(IntEnum):

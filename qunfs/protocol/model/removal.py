@@ -9,20 +9,15 @@ from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY, ObjectView
 _WORD: Final = struct.Struct(">Q")
 
 
-def make_final(view: ObjectView, now_ns: int, remains: bytes = b"") -> None:
-    """For a method that has deleted all rows of an object which methods see.  ``remains`` stay until its burial."""
-    view.put(FINAL_KEY, _WORD.pack(now_ns) + remains)
+def make_final(view: ObjectView, now_ns: int) -> None:
+    """For a method that has deleted all rows of an object which methods see."""
+    view.put(FINAL_KEY, _WORD.pack(now_ns))
 
 
 def removed_at(view: ObjectView) -> int | None:
     """When an object was removed, in ns; None if the version is not final."""
     row = view.get(FINAL_KEY)
     return None if row is None else int.from_bytes(row[: _WORD.size], "big")
-
-
-def remains_of(view: ObjectView) -> bytes:
-    """What the method that removed an object has left; empty if there is nothing."""
-    return (view.get(FINAL_KEY) or b"")[_WORD.size :]
 
 
 def rows_of_removed(kind: str) -> dict[bytes, bytes | None]:
