@@ -15,12 +15,12 @@ def handover(
 ) -> None:
     """Give a contents folder to a cluster that has loaded a dump.
 
-    From then on only that cluster can use the folder, and changes and deletes the files in it.  For a trial, hand over
-    a copy.  No cluster has to be up.
+    From then on only that cluster can use the folder, and changes and deletes the files in it.  For a trial, use a
+    copy, which mostly needs no handover.  No cluster has to be up.
 
     \b
     Example:
-      cp -aL c/clients/client-1/contents d/clients/client-1/
+      mv c/clients/client-1/contents d/clients/client-1/
       qunfs handover d/clients/client-1/contents d
 
     Exit codes: 0 handed over, 1 not handed over (one line says why), 2 wrong usage.

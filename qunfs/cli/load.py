@@ -27,8 +27,8 @@ def load(
     """Make a namespace again from a dump, in a new cluster that is up.
 
     The cluster may tolerate other faults than the old one.  Nothing shows before everything is there; what was broken
-    off can be run again.  File contents are not in a dump: give the cluster the old contents folder, or for a trial
-    a copy of it (qunfs handover).  Replicated contents need the old cluster's key and blocks; see
+    off can be run again.  File contents are not in a dump: give the cluster a copy of the old contents folder, or
+    the folder itself (qunfs handover).  Replicated contents need the old cluster's key and blocks; see
     docs/guides/backup.md.
 
     \b

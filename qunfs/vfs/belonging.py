@@ -1,10 +1,12 @@
 """``FOLDER/cluster.id``: the identity of the one cluster that may use a contents folder.
 
 A cluster that was loaded from a dump has the ids and stores of the first one.  With the same folder, either would
-delete and overwrite the bytes of the other's files.
+delete and overwrite the bytes of the other's files.  A copy of the folder has bytes of its own, so it goes to the
+first cluster that opens it.
 """
 
 import contextlib
+import json
 import logging
 import re
 import shlex
@@ -14,11 +16,14 @@ from typing import Final
 from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster import FILE_NAME, Cluster, keys, load
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs import journal, power_cuts
 from qunfs.vfs.contents import ContentStore
 
 log = logging.getLogger(__name__)
 
 NAME: Final = "cluster.id"
+LOCK_CLIENTS: Final = "lock-clients.json"
+"""An NFS server lists there the hosts that hold locks."""
 
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
@@ -39,15 +44,50 @@ def shares_files(folder: Path) -> bool:
 def assign(cluster: Cluster, folder: Path) -> None:
     """Make a folder, whose lock the caller holds, this cluster's.  Raises OSError."""
     keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
+    if power_cuts.is_copy(folder):  # The note is void in a copy, and would let the next cluster take the folder.
+        (folder / power_cuts.NAME).unlink()
     sync_directory(folder)
+
+
+def require_no_ties(folder: Path) -> None:
+    """Raises LocalError for whatever would still reach from the folder to its former cluster, and OSError."""
+    if shares_files(folder):
+        raise LocalError(f"{folder} may share its files with another folder, by links: hand over a copy (cp -aL)")
+    if journal.JournalFile(folder).backlog().entries:
+        raise LocalError(
+            f"{folder} holds unsent updates of its cluster: mount it there once and take a new dump, "
+            f"or remove {folder / journal.NAME} to do without them"
+        )
+    if _may_list_hosts(folder / LOCK_CLIENTS):
+        raise LocalError(
+            f"{folder} lists NFS clients that hold locks in its cluster, and a new server would have them reclaim "
+            f"those: unmount them first, or, in a copy, remove {folder / LOCK_CLIENTS}"
+        )
+
+
+def _may_list_hosts(path: Path) -> bool:
+    try:
+        return bool(json.loads(read_small(path))["hosts"])
+    except FileNotFoundError:
+        return False
+    except (OSError, ValueError, TypeError, LookupError, RecursionError):
+        return True
 
 
 def _admit(cluster: Cluster, folder: Path) -> None:
     if objection := _objection(cluster, folder):
+        try:
+            if _is_spare_copy(cluster, folder):
+                require_no_ties(folder)
+                assign(cluster, folder)
+                log.warning("%s is a copy of another cluster's folder, and belongs to this cluster now", folder)
+                return
+        except OSError as error:
+            raise LocalError(f"contents folder {folder} cannot be given to this cluster: {error.strerror}") from error
         command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
         raise LocalError(
-            f"contents folder {folder} {objection}: for a trial use a copy of it (docs/guides/backup.md); "
-            f"if no other cluster needs it any more: {command}"
+            f"contents folder {folder} {objection}: if it is a copy (cp -aL, see docs/guides/backup.md), "
+            f"or if no other cluster needs it any more: {command}"
         )
     if not (folder / NAME).exists():
         try:
@@ -78,10 +118,26 @@ def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
     is_older = store.st_mtime_ns < cluster.genesis.time_ns
     if is_older and shares_files(folder):
         return "is older than this cluster, and shares its files with another folder"
+    if home := _cluster_around(folder):
+        return None if _is_home_of(cluster, home) else f"belongs to another cluster ({home})"
+    return "is older than this cluster" if is_older else None
+
+
+def _is_spare_copy(cluster: Cluster, folder: Path) -> bool:
+    """Whether a folder is a copy that nothing has served from, and that no other cluster has in its place."""
+    home = _cluster_around(folder)
+    return power_cuts.is_copy(folder) and not folder.is_symlink() and (home is None or _is_home_of(cluster, home))
+
+
+def _cluster_around(folder: Path) -> Path | None:
+    """The directory of the cluster that has a folder in the default place, if there is one."""
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
-            with contextlib.suppress(LocalError):
-                if load(Path(*above)).identity == cluster.identity:
-                    return None
-            return f"belongs to another cluster ({Path(*above)})"
-    return "is older than this cluster" if is_older else None
+            return Path(*above)
+    return None
+
+
+def _is_home_of(cluster: Cluster, directory: Path) -> bool:
+    with contextlib.suppress(LocalError):
+        return load(directory).identity == cluster.identity
+    return False

@@ -63,6 +63,14 @@ def _cache_id(folder: Path) -> str:
     return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{boot_id()} {mounted}"))
 
 
+def is_copy(folder: Path) -> bool:
+    """Whether a folder is known to have been copied since its last mount: the note there names its own inode."""
+    with suppress(OSError, ValueError, TypeError, LookupError):
+        note = json.loads(read_small(folder / NAME))
+        return bool(note["format"] == _FORMAT and note["inode"] != (folder / NAME).stat().st_ino)
+    return False
+
+
 class PowerCuts:
     """Those of a folder whose lock the caller holds."""
 

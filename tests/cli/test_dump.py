@@ -97,7 +97,6 @@ def test_another_cluster_shows_the_same_tree_with_a_copy_of_the_contents_and_spa
         ended = qunfs("mount", other.directory, tmp_path / "m", f"--contents={first}")
         assert (ended.returncode, "belongs to another cluster" in ended.stderr) == (1, True)
         subprocess.run(["cp", "-aL", first, other.client_directory("client-1")], check=True)
-        done("handover", other.contents_directory("client-1"), other.directory)
         for made in (other, six):
             done("mount", made.directory, tmp_path / "m")
             try:

@@ -17,6 +17,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import belonging, journal
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.power_cuts import PowerCuts
 
 STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
 
@@ -33,7 +34,8 @@ def second(first: Cluster, tmp_path: Path) -> Cluster:
 
 @pytest.fixture
 def folder(first: Cluster, tmp_path: Path) -> Path:
-    open_folder(first, tmp_path / "folder").close()
+    with closing(open_folder(first, tmp_path / "folder")) as store:
+        store.cuts.note(None)  # Every mount leaves this note.
     return tmp_path / "folder"
 
 
@@ -66,6 +68,53 @@ def test_a_folder_serves_one_cluster_at_a_time(first: Cluster, second: Cluster, 
         open_folder(taker, folder).close()
         refuses(giver, folder, "another cluster")
     assert (folder / "store").read_text() == store
+
+
+@pytest.mark.parametrize("in_place", [True, False], ids=["in the default place", "elsewhere"])
+def test_a_copy_goes_to_the_first_cluster_that_opens_it(
+    first: Cluster, second: Cluster, folder: Path, in_place: bool
+) -> None:
+    (folder / "lock-clients.json").write_text('{"format": 1, "state": 1, "hosts": []}')
+    copy = shutil.copytree(folder, second.contents_directory("client-1") if in_place else folder.with_name("copy"))
+    with closing(open_folder(second, copy)) as copied, closing(open_folder(first, folder)) as original:
+        assert copied.identity == original.identity
+    refuses(first, copy, "another cluster")
+    refuses(second, folder, "another cluster")
+    open_folder(second, copy).close()
+
+
+def test_an_original_is_no_copy_wherever_it_is_put(first: Cluster, second: Cluster, folder: Path) -> None:
+    refuses(second, folder.rename(second.contents_directory("client-1")), "another cluster")
+
+
+def test_a_copy_that_its_own_cluster_relies_on_is_protected(first: Cluster, second: Cluster, folder: Path) -> None:
+    refuses(second, shutil.copytree(folder, first.contents_directory("client-1")), "another cluster")
+    on_another_disk = shutil.copytree(folder, folder.with_name("moved"))
+    second.contents_directory("client-1").symlink_to(on_another_disk)
+    refuses(second, second.contents_directory("client-1"), "another cluster")
+    PowerCuts(on_another_disk).note(None)
+    refuses(second, on_another_disk, "another cluster")
+
+
+def test_a_copy_that_is_still_tied_to_its_cluster_is_refused(
+    first: Cluster, second: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refused(why: str, path: Path) -> None:
+        with pytest.raises(LocalError, match=why):
+            open_folder(second, path)
+        assert belonging.is_own(first, path)
+
+    copy = shutil.copytree(folder, folder.with_name("copy"))
+    refused("by links", shutil.copytree(copy, folder.with_name("linked"), copy_function=os.link))
+    shutil.rmtree(folder.with_name("linked"))
+    with monkeypatch.context() as full:
+        full.setattr(belonging, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        refused("cannot be given", copy)
+    for listed in ('{"format": 1, "state": 1, "hosts": [["192.0.2.7", "ann"]]}', "damaged"):
+        (copy / "lock-clients.json").write_text(listed)
+        refused("hold locks", copy)
+    monkeypatch.setattr(journal.JournalFile, "backlog", lambda _: Mock(entries=["one"]))
+    refused("unsent updates", copy)
 
 
 def test_a_cluster_keeps_its_folder_through_all_changes(first: Cluster, folder: Path) -> None:

@@ -10,8 +10,9 @@ from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster.keys import replace
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.belonging import LOCK_CLIENTS
 
-FILE_NAME: Final = "lock-clients.json"
+FILE_NAME: Final = LOCK_CLIENTS
 FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 32 << 20
 _STATES: Final = 1 << 31
