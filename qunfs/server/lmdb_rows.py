@@ -29,7 +29,7 @@ _ROOM_AT_FIRST: Final = 1 << 20
 """With less room no database is begun."""
 _LAST_BYTES: Final = RESERVE_BYTES // 4
 """Blocks at the end that are touched last: large values need pages in a row, and those that become free lie about."""
-_PUT_BYTES: Final = 8192
+_PUT_PAGES: Final = 2
 """What changing a row takes at most besides the value: a page copied and a page split."""
 _TAKEN_MIN: Final = 256 << 10
 """The smallest allocation worth asking for."""
@@ -37,7 +37,6 @@ _MAP_FACTOR: Final = 4
 """A new map is at least this many times as large as what is in use."""
 _STAT_BLOCK_BYTES: Final = 512
 _SLACK_BYTES: Final = 1 << 20
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 _DAMAGED: Final = (lmdb.CorruptedError, lmdb.InvalidError, lmdb.PageNotFoundError)
 """What LMDB finds wrong in a file."""
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
@@ -222,7 +221,11 @@ class LmdbRows:
 
     def _cost(self, rows: int, size: int) -> int:
         """What changing rows takes at most: the pages with them anew, or all pages."""
-        return size + min(_PUT_BYTES * rows, self.live_bytes() + 2 * size + _SLACK_BYTES)
+        return size + min(_PUT_PAGES * self._page_bytes() * rows, self.live_bytes() + 2 * size + _SLACK_BYTES)
+
+    def _page_bytes(self) -> int:
+        """A file keeps the page size that LMDB gave it, which need not be that of this machine's kernel."""
+        return self._environment.stat()["psize"]
 
     def _room(self) -> int:
         return self._allocated_bytes - self.live_bytes()
@@ -230,14 +233,14 @@ class LmdbRows:
     def live_bytes(self) -> int:
         """The pages that hold something; those that others have left are used again."""
         told = self._environment.stat()
-        return (told["branch_pages"] + told["leaf_pages"] + told["overflow_pages"]) * _PAGE_BYTES
+        return (told["branch_pages"] + told["leaf_pages"] + told["overflow_pages"]) * told["psize"]
 
     def _make_room(self, coming: int = 0, kept: int = 0) -> None:
         """Between transactions: blocks for what comes next, and a map that they fit into.
 
         Or one that ends with the blocks there are, but for some that are kept.
         """
-        used = (self._environment.info()["last_pgno"] + 1) * _PAGE_BYTES
+        used = (self._environment.info()["last_pgno"] + 1) * self._page_bytes()
         missing = used + coming + RESERVE_BYTES - self._allocated_bytes
         if missing > RESERVE_BYTES // 2:
             self._allocate(self._allocated_bytes + missing)
@@ -262,7 +265,8 @@ class LmdbRows:
             except OSError as error:
                 if error.errno not in _NO_ROOM:
                     raise
-                missing = missing // 2 // _PAGE_BYTES * _PAGE_BYTES
+                page = self._page_bytes()
+                missing = missing // 2 // page * page
 
     def fail(self, error: BaseException) -> StorageError:
         """What to raise; nothing is to be read or written any more."""

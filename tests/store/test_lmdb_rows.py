@@ -1,13 +1,16 @@
 """What only rows on disk must stand: killed processes, full disks, growth."""
 
+import struct
 import subprocess
 import sys
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from qunfs.protocol.model.errors import DataLost, StorageError
-from qunfs.server.lmdb_rows import LmdbRows
+from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
+from tests.store.disks import fill
 
 WRITER = """
 import sys
@@ -168,3 +171,42 @@ def test_damaged_pages_are_told_from_a_full_disk(tmp_path):
         file.write(b"\xff" * 4096 * 200)
     with pytest.raises(DataLost, match="rebuild this server from the others"):
         LmdbRows(tmp_path, "sync").get(b"00000")
+
+
+def begin_with_pages_of(directory: Path, page_bytes: int) -> None:
+    """Make the empty database that LMDB would make on a machine with such pages: it is two heads, a page each."""
+    with lmdb.open(str(directory)) as made:
+        own = made.stat()["psize"]
+    empty = (directory / "data.mdb").read_bytes()
+    told = [struct.pack("=I", size) for size in (own, page_bytes)]
+    heads = [empty[start : start + 512] for start in (0, own)]
+    assert [head.count(told[0]) for head in heads] == [1, 1]
+    (directory / "data.mdb").write_bytes(b"".join(head.replace(*told).ljust(page_bytes, b"\0") for head in heads))
+
+
+@pytest.mark.parametrize("page_bytes", [4 << 10, 32 << 10])
+def test_room_is_counted_in_the_pages_of_the_file(tmp_path, page_bytes):
+    begin_with_pages_of(tmp_path, page_bytes)
+    rows = LmdbRows(tmp_path, "sync")
+    rows.apply([(b"first", b"")])
+    assert rows.live_bytes() == page_bytes
+    for number in range(20):
+        rows.apply([(b"%d" % number, bytes(1_000_000))])
+    assert 20_000_000 < rows.live_bytes() < 21_000_000
+    assert rows.allocated_bytes() >= rows.live_bytes() + RESERVE_BYTES // 2
+    rows.close()
+
+
+@pytest.mark.parametrize("page_bytes", [4 << 10, 32 << 10])
+def test_as_many_rows_as_are_sure_fit_on_a_full_disk_whatever_the_pages(small_disk, page_bytes):
+    """The rows that change lie far apart, so that each has a page copied."""
+    begin_with_pages_of(small_disk / "data", page_bytes)
+    rows = LmdbRows(small_disk / "data", "sync")
+    keys = [b"%06d" % number for number in range(12_000)]
+    for start in range(0, len(keys), 100):
+        rows.apply([(key, bytes(1000)) for key in keys[start : start + 100]])
+    fill(small_disk / "ballast")
+    count = max(count for count in range(1, 1000) if rows.is_sure(count, 1000 * count))
+    rows.apply([(key, b"x" * 1000) for key in keys[:: len(keys) // count][:count]])
+    assert rows.get(keys[0]) == b"x" * 1000
+    rows.close()
