@@ -28,10 +28,15 @@ class Clock:
         """Let the next event happen; False when there is none."""
         if not self._queue:
             return False
-        self.now, _, action = heapq.heappop(self._queue)
+        due, _, action = heapq.heappop(self._queue)
+        self.now = max(self.now, due)
         self.events += 1
         action()
         return True
+
+    def leap(self, seconds: float) -> None:
+        """Let time pass in which nothing happens.  What was due meanwhile happens late, in its order."""
+        self.now += seconds
 
     def wall_ns(self, skew_s: float = 0.0) -> int:
         """The wall clock of a machine whose clock is off by so much."""

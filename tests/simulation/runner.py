@@ -20,6 +20,7 @@ from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
 from tests.simulation.locks import LocksWorld
 from tests.simulation.oracles import Violation
+from tests.simulation.outages import OutagesWorld
 from tests.simulation.receipts import ReceiptsWorld
 from tests.simulation.siege import SiegeWorld
 from tests.simulation.snapshots import SnapshotWorld
@@ -40,6 +41,7 @@ WORKLOADS: Final[dict[str, Callable[..., World]]] = {
     "burials": with_burials,
     "delegations": DelegationsWorld,
     "locks": LocksWorld,
+    "outages": OutagesWorld,
 }
 
 

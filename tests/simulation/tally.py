@@ -70,6 +70,19 @@ _OF_LOCKS: Final = (
     "stalls",
     "suspends",
 )
+_OF_OUTAGES: Final = (
+    *(f"queued {kind}" for kind in ("create", "mkdir", "rename", "replace", "remove", "chmod")),
+    *(f"queued {kind}" for kind in ("rewrite", "truncate", "append")),
+    "appends repeated",
+    "conflicts reported",
+    "outcomes unknown",
+    "updates replayed",
+    "replays after burials",
+    "outages",
+    "pauses",
+    "wrong clocks of servers",
+    "inquests",
+)
 _OF_RECEIPTS: Final = (
     "repeats of answered calls",
     "repeats of unanswered calls",
@@ -103,6 +116,7 @@ PATHS: Final = {
     "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
     "locks": _OF_LOCKS,
+    "outages": _OF_OUTAGES,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -155,6 +169,7 @@ LIES: Final = {
     "burials": OF_THE_DEAD,
     "delegations": ("forge", "answer", "claim", "hoarding", "another's lease", "forged passes"),
     "locks": ("forge", "answer", "claim", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing"),
+    "outages": ("gone", "false tombstones", "false closings"),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 

@@ -1,0 +1,254 @@
+"""What must hold of updates that come late (docs/reference/semantics.md, "Delegations and writeback").
+
+Each update leaves a *sign* that no other does: a mode, a name, a piece of contents.  The oracles compare the signs in
+established versions with what callers were told.  They know nothing of outages, chains, marks or journals.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from math import inf
+from typing import Final
+
+from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, ROOT_ROW, unpack_attributes, unpack_entry
+from qunfs.protocol.model.history import Candidate
+from qunfs.protocol.model.operation import RESERVED_PREFIX
+from qunfs.protocol.model.quorum import QuorumSystem
+from tests.simulation.burials_oracles import BurialOracles
+from tests.simulation.clock import Clock
+from tests.simulation.files_journal import TreeOracles
+from tests.simulation.oracles import Violation
+from tests.simulation.watched import Change
+
+Place = tuple[int, bytes]
+"""A directory and a name."""
+Sign = tuple[object, ...]
+Rows = dict[bytes, bytes]
+
+MAKING: Final = ("create", "mkdir")
+WRITING: Final = ("append", "rewrite", "truncate")
+OVERWRITES: Final = {
+    "chmod": ("chmod",),
+    "rewrite": WRITING,
+    "truncate": WRITING,
+    "rename": ("rename",),
+    "replace": ("rename",),
+}
+"""By kind of update, the kinds whose signs it wipes from its object.  A removal wipes all."""
+
+
+class Told(Enum):
+    """What the caller of an update knows."""
+
+    NOTHING = "nothing"
+    RAN = "that it ran"
+    NOT_RUN = "that it did not run"
+
+
+@dataclass(eq=False)
+class Update:
+    """One update of a user.  Its moments are counts of events, which no wrong clock affects."""
+
+    client: int
+    kind: str
+    obj: int = 0
+    """What it makes, changes or moves."""
+    victim: int = 0
+    """What it removes."""
+    places: tuple[Place, ...] = ()
+    """The names that it gives or takes; a rename has the new one last."""
+    number: int = 0
+    told: Told = Told.NOTHING
+    words: str = ""
+    """The status or the error that its caller got."""
+    ended: int | None = None
+    unaware_since: float = inf
+    """From this moment on its mount may have missed what others did."""
+    ran: float = inf
+    """The moment when its sign appeared."""
+    is_covered: bool = False
+    """Whether a later update of its client has run that wipes its sign, maybe before any version had that."""
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.number} of c{self.client}"
+
+    @property
+    def sign(self) -> Sign:
+        if self.victim:
+            return "gone", self.victim, self.client
+        if self.kind in MAKING:
+            return "there", self.obj
+        if self.kind == "rename":
+            return "name", self.places[-1], self.obj
+        return {"chmod": "mode", "truncate": "mtime"}.get(self.kind, "piece"), self.obj, self.number
+
+    @property
+    def has_run(self) -> bool:
+        return self.ran < inf or self.is_covered
+
+    def wipes(self, other: "Update") -> bool:
+        if other.victim:
+            return False
+        return other.obj == self.victim or (other.obj == self.obj and other.kind in OVERWRITES.get(self.kind, ()))
+
+    def needs(self) -> set[object]:
+        """What others must change for this update to be in conflict: a new name beside its own is not enough."""
+        objects = [obj for obj in (self.obj, self.victim, *[where for where, _ in self.places]) if obj]
+        overwritten = [self.obj] if self.kind in ("chmod", "rewrite", "truncate") else []
+        overwritten += [self.victim] if self.victim else []
+        spoilt = [("spoilt", self.obj), ("spoilt", self.victim), ("not emptied", self.victim)]
+        return {*overwritten, *self.places, *spoilt, *[("gone", obj) for obj in objects]}
+
+    def spoils(self) -> set[object]:
+        """What later updates of its queue cannot count on when this one has met a conflict."""
+        spoilt: set[object] = {*self.places, *[("not emptied", where) for where, _ in self.places]}
+        if not self.has_run:
+            spoilt.update(("spoilt", obj) for obj in (self.obj, self.victim) if obj)
+            spoilt.update([("gone", self.obj)] if self.kind in MAKING else [])
+        return spoilt
+
+
+class OutageOracles(BurialOracles, TreeOracles):
+    """The invariants of runs on files with burials, and the three promises about late updates."""
+
+    def __init__(
+        self, quorums: QuorumSystem, malevolent: Sequence[int], clock: Clock, trace: Callable[[str], None]
+    ) -> None:
+        super().__init__(quorums, (), malevolent)
+        self._clock, self._trace = clock, trace
+        self.updates: list[Update] = []
+        self.pieces: dict[bytes, tuple[int, ...]] = {b"": ()}
+        """The contents below each root, as the numbers of the updates that wrote them."""
+        self.by_sign: dict[Sign, Update] = {}
+        self._rows: dict[int, Rows] = {}
+        """The states with which the next established ones are compared."""
+        self._changes: dict[object, list[tuple[int, int]]] = defaultdict(list)
+        """By what an update may need, when it was changed and by whom."""
+        self._queued: dict[int, list[Update]] = defaultdict(list)
+
+    # ---- what servers report
+
+    def know(self, obj: int) -> None:
+        """Mounts have objects of their own, which are watched from when somebody first names them."""
+        if obj not in self.established:
+            self.meet(obj)
+
+    def meet(self, obj: int, state: tuple[tuple[bytes, bytes], ...] = ()) -> None:
+        super().meet(obj, state)
+        self._rows[obj] = self._visible(obj)
+
+    def committed(self, server: int, changes: Sequence[Change]) -> list[Candidate]:
+        for change in changes:
+            self.know(change.obj)
+        return super().committed(server, changes)
+
+    def _visible(self, obj: int) -> Rows:
+        return {key: row for key, row in self.state(obj).items() if not key.startswith(RESERVED_PREFIX)}
+
+    def places(self) -> dict[int, Place]:
+        """Where each object is."""
+        return {child: place for obj, rows in self._rows.items() for place, child in _names(obj, rows)}
+
+    def _establish(self, record: Candidate) -> None:
+        living = [obj for obj in record.objects if not self.is_dead(obj)]
+        super()._establish(record)
+        client, before, after = record.src.client, Counter[Sign](), Counter[Sign]()
+        for obj in living:
+            old, new = self._rows[obj], self._visible(obj)
+            self._rows[obj] = new
+            before.update(self._signs(obj, old))
+            after.update([("gone", obj, client)] if self.is_dead(obj) else self._signs(obj, new))
+            changed: list[object] = [place for place, _ in set(_names(obj, old)) ^ set(_names(obj, new))]
+            for key in changed + [obj] * (old != new) + [("gone", obj)] * self.is_dead(obj):
+                self._changes[key].append((self._clock.events, client))
+        waiting = [update for update in self.updates if update.client == client and not update.has_run]
+        for sign in (after - before).elements():
+            if sign in self.by_sign:
+                self._has_run(self.by_sign[sign])
+        causes = [update for update in waiting if update.ran < inf or (update.has_run and update.kind == "truncate")]
+        for sign in before - after:
+            if sign in self.by_sign:
+                self._check_wiped(self.by_sign[sign], client, causes)
+
+    def _signs(self, obj: int, rows: Rows) -> Iterator[Sign]:
+        if ATTRIBUTES_ROW in rows:
+            attributes = unpack_attributes(rows[ATTRIBUTES_ROW])
+            yield from (("there", obj), ("mode", obj, attributes.mode), ("mtime", obj, attributes.mtime))
+            yield from (("piece", obj, number) for number in self.pieces[rows.get(ROOT_ROW, b"")])
+            yield from (("name", place, child) for place, child in _names(obj, rows))
+
+    def _has_run(self, update: Update) -> None:
+        self._trace(f"{update} takes effect")
+        if update.ran < inf:
+            raise Violation(f"twice: {update} has taken effect again")
+        update.ran = self._clock.events
+        self._check_truth(update)
+        wiping = [update]
+        for earlier in reversed(self.updates[: update.number - 1]):
+            is_hidden = any(later.wipes(earlier) for later in wiping) or self._builds_on(update, earlier)
+            if earlier.client == update.client and is_hidden:
+                earlier.is_covered = True
+                wiping.append(earlier)
+
+    def _builds_on(self, update: Update, earlier: Update) -> bool:
+        """An append hides the time that a truncation has set, but then no older piece is left."""
+        if (update.kind, earlier.kind) != ("append", "truncate") or update.obj != earlier.obj:
+            return False
+        return min(self.pieces[self._rows[update.obj][ROOT_ROW]]) > earlier.number
+
+    def _check_wiped(self, lost: Update, client: int, causes: Sequence[Update]) -> None:
+        """Only an update that was still to be acknowledged when another client's ran may wipe that out."""
+        if lost.client == client or lost.kind == "truncate":
+            return
+        wiping = [update for update in causes if update.wipes(lost)]
+        if all(update.ended is not None and update.ended < lost.ran and update.told is Told.RAN for update in wiping):
+            by = f"{wiping[-1]}, which was acknowledged before" if wiping else f"c{client}, where nobody asked for that"
+            raise Violation(f"destroyed: {lost} is undone by {by}")
+
+    def _check_truth(self, update: Update) -> None:
+        if update.told is Told.NOT_RUN and update.ran < inf:
+            raise Violation(f"untrue: {update} has taken effect, and its caller is told {update.words}")
+
+    # ---- what clients report
+
+    def begin(self, update: Update) -> None:
+        """An update is about to reach its mount's client."""
+        self.by_sign[update.sign] = update
+
+    def end(self, update: Update, told: Told, words: str, may_queue: bool) -> None:
+        """The caller of an update has its answer."""
+        update.told, update.words, update.ended = told, words, self._clock.events
+        self._check_truth(update)
+        if told is Told.RAN and update.ran == inf:
+            if not may_queue:
+                raise Violation(f"untrue: {update} has not taken effect, and its caller is told {words}")
+            self.seen[f"queued {update.kind}"] += 1
+            self._queued[update.client].append(update)
+
+    def drained(self, client: int, reports: int, log: Sequence[str]) -> None:
+        """A mount has nothing left to send.  Since that was last so, it has reported so many updates as gone wrong."""
+        spoilt: set[object] = set()
+        conflicts, dropped = 0, []
+        for update in self._queued.pop(client, ()):
+            needs = update.needs()
+            if needs & spoilt or any(self._is_changed_by_others(key, update) for key in needs):
+                conflicts += 1
+                spoilt |= update.spoils()
+                dropped += [] if update.has_run else [update]
+            elif not update.has_run:
+                raise Violation(f"dropped: {update} was acknowledged and has met no conflict; the log has {log}")
+        if dropped and not reports:
+            raise Violation(f"untrue: {dropped[0]} was acknowledged and is dropped without a report")
+        if reports > conflicts:
+            raise Violation(f"untrue: c{client} reports {reports} updates, and {conflicts} have met a conflict: {log}")
+        self.seen["conflicts reported"] += reports
+
+    def _is_changed_by_others(self, key: object, update: Update) -> bool:
+        since = min(update.unaware_since, update.ended or inf)
+        return any(by != update.client and since <= at <= update.ran for at, by in self._changes.get(key, ()))
+
+
+def _names(obj: int, rows: Rows) -> list[tuple[Place, int]]:
+    entries = [(key, row) for key, row in rows.items() if key.startswith(ENTRY_ROWS)]
+    return [((obj, key.removeprefix(ENTRY_ROWS)), unpack_entry(row).obj) for key, row in entries]
