@@ -4,10 +4,12 @@ With QUNFS_TEST_COMPILED=1 they run the compiled code themselves, less those tha
 """
 
 import os
+import random
 from collections.abc import Generator
 from typing import Any, Final
 
 import pytest
+import trio
 from hypothesis import HealthCheck, settings
 
 from tests.tiers import FULL, LONG, QUICK, Tier, tier_of
@@ -133,6 +135,22 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = filter(runs, items)
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=_turn)
+
+
+@pytest.fixture(autouse=True)
+def _nothing_real_beside_a_simulated_clock(request: pytest.FixtureRequest) -> None:
+    """Gives a test with a simulated clock the same course in every run.
+
+    Trio draws the order of tasks that wake at the same moment, and a file layer's caches expire by the real clock.
+    """
+    if {"autojump_clock", "mock_clock"}.isdisjoint(request.fixturenames):
+        return
+    from qunfs.vfs.attribute_cache import AttributeCache
+
+    patch = request.getfixturevalue("monkeypatch")
+    patch.setattr(trio._core._run, "_r", random.Random(request.node.name))
+    _, *others = AttributeCache.__init__.__defaults__ or ()
+    patch.setattr(AttributeCache.__init__, "__defaults__", (trio.current_time, *others))
 
 
 @pytest.fixture(scope="session")

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 import trio
+import trio.testing
 
 from qunfs.fuse_client import ahead, interrupts, operations, pages, purposes, removals
 from qunfs.fuse_client.paths import together
@@ -23,7 +24,6 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
@@ -94,6 +94,11 @@ class Site:
         return Counter(call.method for _, calls in self.core.calls for call in calls)
 
     async def stat(self, directory, name):
+        """The way through the kernel takes a moment, in which the mount takes in all answers that have come.
+
+        Without it, chance would decide whether names that came along with the last answer are at hand.
+        """
+        await trio.testing.wait_all_tasks_blocked()
         entry = await self.mount.lookup(directory, name, self.user)
         return entry if entry.attr_timeout else await self.mount.getattr(entry.st_ino, self.user)
 
@@ -140,8 +145,7 @@ class Site:
 
 
 @pytest.fixture
-async def site(tmp_path, monkeypatch, nursery):
-    monkeypatch.setattr(operations, "AttributeCache", partial(AttributeCache, now=trio.current_time))
+async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda shown, *entry: shown.append(entry) or True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
     monkeypatch.setattr(purposes, "call_of", lambda *_: made.call + b" 0x0 0x0 0x0")
@@ -279,7 +283,7 @@ async def test_a_few_lookups_bring_the_whole_directory_and_so_do_expired_attribu
 
 async def test_further_directories_take_one_wait(site, autojump_clock):
     top = await top_of(site, 8, (4, 2))
-    assert await site.waits(site.stat_all(top, 8, (4, 2))) <= 5 + 12 + 4
+    assert await site.waits(site.stat_all(top, 8, (4, 2))) == 4 + 12
 
 
 async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
