@@ -1,6 +1,6 @@
 """A run in which time passes: mounts and servers are away for minutes or days while updates wait (testing.md).
 
-A run is a few *episodes*.  In each, one mount loses touch in the middle of its work, and may be paused or killed.
+A run is two *episodes*.  In each, one mount loses touch in the middle of its work, and may be paused or killed.
 Others go on with the same files, time leaps, servers bury what is dead, and the mount comes back.
 """
 
@@ -21,11 +21,10 @@ from tests.simulation.files import FilesWorld
 from tests.simulation.network import Weather
 from tests.simulation.oracles import Violation
 from tests.simulation.outages_clients import Folder, Mount
-from tests.simulation.outages_oracles import MAKING, OutageOracles, Place, Told, Update
+from tests.simulation.outages_oracles import MAKING, WRITING, OutageOracles, Place, Told, Update
 from tests.simulation.servers import READ_WRITE
 
 MOUNTS: Final = (1, 2, 3)
-EPISODES: Final = 2
 HOUR_S: Final = 3600.0
 AWAY_S: Final = (3.0, 65.0, 700.0, 2 * HOUR_S, 2 * HOUR_S, 30 * HOUR_S, 9 * 24 * HOUR_S)
 """The longest leaps of a run together stay below the 30 days for which a journal may be sent."""
@@ -93,6 +92,8 @@ class OutagesWorld(FilesWorld):
 
     def _make_clients(self) -> None:
         self._incarnations, self._faults_on, self.rogues = 0, True, []
+        self.has_local_contents = self.chance.random() < 0.25
+        self._absent: list[Mount] = []
         second = self.chance.choice((Mode.ASYNC, Mode.WRITE_THROUGH))
         modes = (Mode.ASYNC, second, self.chance.choice((Mode.WRITE_THROUGH, Mode.NONE)))
         self.clients = [Mount(self, index, 0, Folder(mode)) for index, mode in zip(MOUNTS, modes, strict=True)]
@@ -130,6 +131,7 @@ class OutagesWorld(FilesWorld):
     def _draw(self, mount: Mount, kind: str, near: Sequence[int]) -> Update | None:
         """An update of one of some objects or of what is in them, unless none fits."""
         chance, places = self.chance, mount.folder.places
+        kind = "report" if self.has_local_contents and kind in ("append", "rewrite") else kind
         busy = {obj for update in mount.under_way_now for obj in (update.obj, update.victim)}
         known = [obj for obj, (where, _) in places.items() if (obj in near or where in near) and obj not in busy]
         files = [obj for obj in known if not is_directory(obj)]
@@ -139,7 +141,7 @@ class OutagesWorld(FilesWorld):
             update.places = (self._new_place(mount, chance.choice(directories), update.number),)
         elif kind == "remove" and known:
             empty = [obj for obj in directories if all(where != obj for where, _ in places.values())]
-            update.victim = chance.choice(files + empty or known)
+            update.victim = chance.choice(files + empty if chance.random() < 0.85 and files else known)
             update.places = (places[update.victim],)
         elif kind == "rename" and files and directories:
             update.obj = chance.choice(files)
@@ -147,11 +149,11 @@ class OutagesWorld(FilesWorld):
         elif kind == "replace" and len(files) > 1:
             update.obj, update.victim = chance.sample(files, 2)
             update.places = (places[update.obj], places[update.victim])
-        elif kind in ("chmod", "append", "rewrite", "truncate") and files:
+        elif kind in ("chmod", *WRITING) and files:
             update.obj = chance.choice(known if kind == "chmod" else files)
         else:
             return None
-        return None if update.sign in self.oracles.by_sign else update
+        return update if self.oracles.can_tell_apart(update) else None
 
     def _new_place(self, mount: Mount, directory: int, number: int) -> Place:
         """Often a name that another mount has just given."""
@@ -188,28 +190,33 @@ class OutagesWorld(FilesWorld):
         for mount in self.clients:
             self.trace(f"{mount.address} delegates: {mount.folder.mode.value}")
             mount.start()
-        for _ in range(EPISODES):
-            self._episode(self.chance.choice((0, 0, 0, 1, 2)))
+        for stays_away in (self.chance.random() < 0.25, False):
+            present = [self.clients[place] for place in (0, 0, 0, 1, 2) if self.clients[place] not in self._absent]
+            near = self._episode(self.chance.choice(present))
+            self.seen["two mounts away"] += len(self._absent) > 1
+            while self._absent and not stays_away:
+                self._come_back(self._absent.pop(self.chance.randrange(len(self._absent))), near)
         self._conclude()
         self._sum_up()
 
-    def _episode(self, place: int) -> None:
-        chance, mount = self.chance, self.clients[place]
+    def _episode(self, mount: Mount) -> list[int]:
+        """Send a mount away in the middle of its work; the directories in which it has worked."""
+        chance = self.chance
         self._set_wrong_clock(0.2)
         near, first = self._prepare(mount), len(self.oracles.updates)
         are_servers_away = self._lose_touch(mount, near)
-        fate = chance.choice((mount.cut_off, mount.pause, mount.crash))
-        fate()
+        chance.choice((mount.cut_off, mount.pause, mount.crash))()
+        self._absent.append(mount)
         away_s, is_leap_first = chance.choice(AWAY_S), are_servers_away or chance.random() < 0.3
         if is_leap_first:
             self._be_away(away_s, are_servers_away)
         if chance.random() < 0.65:
-            self._meddle(mount, near, self.oracles.updates[first:])
+            self._meddle(near, self.oracles.updates[first:])
         if not is_leap_first:
             self._be_away(away_s, chance.random() < 0.4)
         self._set_wrong_clock(0.8)
         self._sweep(self._sextons if away_s > HOUR_S else [])
-        self._come_back(place, near)
+        return near
 
     def _prepare(self, mount: Mount) -> list[int]:
         """Give a mount a directory with files, which are delegated to it if it writes back; that directory."""
@@ -226,7 +233,7 @@ class OutagesWorld(FilesWorld):
             self._await(lambda: bool(mount.client.tenure.lease), 5.0)
         near = [made.obj]
         older = [obj for obj in places if not is_directory(obj)]
-        if older and mount.client.tenure.lease and self.chance.random() < 0.5:
+        if older and mount.client.tenure.lease and self.chance.random() < (0.8 if self._absent else 0.4):
             near.append(places[self.chance.choice(older)][0])
             for obj in [obj for obj in places if near[1] in (obj, places[obj][0])]:
                 mount.take(obj)
@@ -260,10 +267,10 @@ class OutagesWorld(FilesWorld):
         if how != "deaf":
             self.clock.after(self.network.delay(), mount.cut_off)
 
-    def _meddle(self, absent: Mount, near: Sequence[int], updates: Sequence[Update]) -> None:
+    def _meddle(self, near: Sequence[int], updates: Sequence[Update]) -> None:
         """Another mount works where one is away, mostly on the very files."""
         chance = self.chance
-        mount = chance.choice([other for other in self.clients if other is not absent])
+        mount = chance.choice([other for other in self.clients if other not in self._absent])
         mount.folder.places = self.oracles.places()
         objects = [obj for update in updates for obj in (update.obj, update.victim) if obj in mount.folder.places]
         for _ in range(chance.randint(1, 4)):
@@ -302,15 +309,27 @@ class OutagesWorld(FilesWorld):
                 server.sweep(hurried=True)
             self._await(lambda due=due: not any(server.replica.busy() for server in due), 3.0)
 
-    def _come_back(self, place: int, near: Sequence[int]) -> None:
-        """A paused machine works for a while before its clock is set."""
-        chance, mount = self.chance, self.clients[place]
+    def _wake(self, mount: Mount) -> Mount:
+        """The same mount, or if that was killed a new one with its journal."""
         if not mount.up:
             self._incarnations += 1
+            place = self.clients.index(mount)
             mount = self.clients[place] = Mount(self, mount.address.index, self._incarnations, mount.folder)
         self.trace(f"{mount.address} is back")
         mount.resume()
         mount.reconnect()
+        return mount
+
+    def _come_back(self, mount: Mount, near: Sequence[int]) -> None:
+        """A paused machine works for a while before its clock is set, and any mount may be killed as it catches up."""
+        chance, mount = self.chance, self._wake(mount)
+        if mount.client.backlog.entries and chance.random() < 0.25:
+            self._pass(chance.uniform(0, 40 * self.network.weather.delay_s))
+            self.seen["kills during a replay"] += bool(mount.client.backlog.entries)
+            mount.crash()
+            self._be_away(chance.choice(AWAY_S[:4]), False)
+            self._sweep(self._sextons)
+            mount = self._wake(mount)
         if not mount.is_waiting():
             self._work_on(mount, near, chance.choices(KINDS, k=chance.choice((0, 0, 2))), 0.0)
         if mount.folder.behind_s:

@@ -274,6 +274,9 @@ class Mount(ClientNode):
             await service.rename(CRED, *places[0], *places[1], 0, obj, update.victim)
         elif kind == "chmod":
             await service.setattr(CRED, obj, sattr3(mode=update.number))
+        elif self.world.has_local_contents:
+            size, store = (update.number if kind == "report" else 0), bytes([self.address.index]) * len(REPLICATED)
+            await service.setattr(CRED, obj, sattr3(size=size, mtime=update.number, wrote=size > 0, store=store))
         elif kind == "truncate" and self.chance.random() < 0.5:
             await service.setattr(CRED, obj, sattr3(size=0, mtime=update.number))
         else:

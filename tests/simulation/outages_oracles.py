@@ -27,11 +27,13 @@ Sign = tuple[object, ...]
 Rows = dict[bytes, bytes]
 
 MAKING: Final = ("create", "mkdir")
-WRITING: Final = ("append", "rewrite", "truncate")
+WRITING: Final = ("append", "rewrite", "truncate", "report")
+"""A report tells of writes to local contents, whose bytes no server sees."""
 OVERWRITES: Final = {
     "chmod": ("chmod",),
     "rewrite": WRITING,
     "truncate": WRITING,
+    "report": WRITING,
     "rename": ("rename",),
     "replace": ("rename",),
 }
@@ -81,7 +83,7 @@ class Update:
             return "there", self.obj
         if self.kind == "rename":
             return "name", self.places[-1], self.obj
-        return {"chmod": "mode", "truncate": "mtime"}.get(self.kind, "piece"), self.obj, self.number
+        return {"chmod": "mode", "truncate": "mtime", "report": "mtime"}.get(self.kind, "piece"), self.obj, self.number
 
     @property
     def has_run(self) -> bool:
@@ -95,7 +97,7 @@ class Update:
     def needs(self) -> set[object]:
         """What others must change for this update to be in conflict: a new name beside its own is not enough."""
         objects = [obj for obj in (self.obj, self.victim, *[where for where, _ in self.places]) if obj]
-        overwritten = [self.obj] if self.kind in ("chmod", "rewrite", "truncate") else []
+        overwritten = [self.obj] if self.kind in ("chmod", "rewrite", "truncate", "report") else []
         overwritten += [self.victim] if self.victim else []
         spoilt = [("spoilt", self.obj), ("spoilt", self.victim), ("not emptied", self.victim)]
         return {*overwritten, *self.places, *spoilt, *[("gone", obj) for obj in objects]}
@@ -211,6 +213,11 @@ class OutageOracles(BurialOracles, TreeOracles):
             raise Violation(f"untrue: {update} has taken effect, and its caller is told {update.words}")
 
     # ---- what clients report
+
+    def can_tell_apart(self, update: Update) -> bool:
+        """Whether the sign of an update is its own: a file that gets an earlier name again shows nothing new."""
+        had = {place for other in self.updates if other.obj == update.obj for place in other.places}
+        return update.sign not in self.by_sign and had.isdisjoint(update.places[1:])
 
     def begin(self, update: Update) -> None:
         """An update is about to reach its mount's client."""

@@ -72,13 +72,15 @@ _OF_LOCKS: Final = (
 )
 _OF_OUTAGES: Final = (
     *(f"queued {kind}" for kind in ("create", "mkdir", "rename", "replace", "remove", "chmod")),
-    *(f"queued {kind}" for kind in ("rewrite", "truncate", "append")),
+    *(f"queued {kind}" for kind in ("rewrite", "truncate", "append", "report")),
     "appends repeated",
     "conflicts reported",
     "outcomes unknown",
     "updates replayed",
     "replays after burials",
     "outages",
+    "two mounts away",
+    "kills during a replay",
     "pauses",
     "wrong clocks of servers",
     "inquests",
