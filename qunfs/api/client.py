@@ -3,7 +3,7 @@
 import secrets
 from collections import defaultdict
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, ParamSpec, TypeVar
 from weakref import WeakValueDictionary
@@ -123,8 +123,10 @@ class Client:
     async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> Outcome:
         try:
             return Outcome(*unpacked(await self._core.update(commit)))
-        except OutcomeUnknown:  # the object itself knows the token
-            return await self._commit(method, commit)
+        except OutcomeUnknown as unknown:  # the object itself knows the token
+            with suppress(OperationRefused):
+                return await self._commit(method, commit)
+            raise unknown from None
         except OperationRefused as error:
             if str(error).endswith(method.commit):  # fewer must know a method for its trial
                 raise _unknown(method) from error

@@ -223,6 +223,7 @@ RENAMED: Final = {
     "qunfs.bench.plots.LEGEND_INSIDE_MAX": "qunfs.bench.harness.drawing.LEGEND_INSIDE_MAX",
     "qunfs.bench.service_client.WARM_UP": "qunfs.bench.harness.metered_service.WARM_UP",
     "qunfs.bench.service_client.step": "qunfs.bench.harness.metered_service.step",
+    "qunfs.delegation.conflicts.removed_by": "qunfs.compat.old_answers.removed_by",
     "qunfs.fuse_client.attributes.ATTRIBUTES_MAX": "qunfs.vfs.attribute_cache.ATTRIBUTES_MAX",
     "qunfs.fuse_client.attributes.AttributeCache": "qunfs.vfs.attribute_cache.AttributeCache",
     "qunfs.fuse_client.attributes.RELATIME_NS": "qunfs.vfs.attribute_cache.RELATIME_NS",

@@ -7,13 +7,15 @@ So whoever finds the journal sends the same chain again, and it still takes effe
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgpack
 
 from qunfs.delegation.commits import NEVER, stamped
+from qunfs.delegation.conflicts import with_stake
 from qunfs.objects.revocations import unless_revoked
 from qunfs.protocol.client.group import Group
+from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 
@@ -39,6 +41,16 @@ class Journal(Protocol):
 
     def rewrite(self, records: Sequence[bytes]) -> bool:
         """Have these records instead of all."""
+
+
+class _Sending(NamedTuple):
+    """The chain that may have taken effect.  In journals 1 and 2 it has its first member's home and time."""
+
+    session: bytes
+    sequence: int
+    length: int
+    home: int = 0
+    since: int = 0
 
 
 class Entry:
@@ -111,8 +123,7 @@ class Backlog:
         """The bytes of the entries' blocks."""
         self.last_of: Final[dict[int, int]] = {}
         """By object the number of its last entry, while that is here."""
-        self._sending: tuple[bytes, int, int] | None = None
-        """Session, sequence number and length of the chain that may have taken effect."""
+        self._sending: _Sending | None = None
         self._sequence = 0
         self._written = 0
         self._is_outdated = True
@@ -125,7 +136,7 @@ class Backlog:
         if fields[0] == _UPDATE or fields[0] == _COMMIT:
             self._enter(_entry_of(fields))
         elif fields[0] == _SENDING:
-            self._sending = (fields[1], fields[2], fields[3])
+            self._sending = _Sending(*fields[1:])
         elif fields[0] == _FOLDED:
             self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _REPEATED:
@@ -148,7 +159,7 @@ class Backlog:
 
     def last_unsent(self) -> Entry | None:
         """The last entry, unless replicas may have it."""
-        return self.entries[-1] if len(self.entries) > (0 if self._sending is None else self._sending[2]) else None
+        return self.entries[-1] if len(self.entries) > (0 if self._sending is None else self._sending.length) else None
 
     def fold(self, entry: Entry) -> bool:
         """Have an update of the same objects instead of :meth:`last_unsent`, unless the journal cannot keep it."""
@@ -183,12 +194,12 @@ class Backlog:
         """Whether the next chain waits for blocks."""
         if self._sending is None:
             return self.entries[0].is_held
-        return True in [self.entries[place].is_held for place in range(self._sending[2])]
+        return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
-    def chain(self, session: bytes, n: int) -> Call | None:
+    def chain(self, session: bytes, n: int, wall_ns: int = 0) -> Call | None:
         """What to send next to n servers; None while the journal can neither note that nor be emptied."""
         if self._sending is not None:
-            return self._same_chain(*self._sending)
+            return self._same_chain(self._sending)
         group, first = Group(), self.entries[0].member
         for entry in self.entries:
             if (
@@ -198,17 +209,18 @@ class Backlog:
             ):
                 break
         self._sequence += 1
-        sending = (session, self._sequence, len(group.members))
+        home = home_of_chains(first.lease, first.home, n)
+        sending = _Sending(session, self._sequence, len(group.members), home, wall_ns)
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending
-        return replace(group.call(CHAIN, session, self._sequence), is_first_try=True)
+        return _call_of(group, sending, True)
 
-    def _same_chain(self, session: bytes, sequence: int, length: int) -> Call:
+    def _same_chain(self, sending: _Sending) -> Call:
         group = Group()
-        for place in range(length):
+        for place in range(sending.length):
             group.add(self.entries[place].sent, self.entries[place].fresh)
-        return group.call(CHAIN, session, sequence)
+        return _call_of(group, sending, False)
 
     def _do_without_journal(self) -> bool:
         """On a full disk an empty journal is better than one from which updates would run twice."""
@@ -269,6 +281,13 @@ class Backlog:
         return not self._is_outdated
 
 
+def _call_of(group: Group, sending: _Sending, is_first_try: bool) -> Call:
+    call = group.call(CHAIN, sending.session, sending.sequence)
+    objects = (*call.objects, (sending.home, LEASE_TYPE)) if sending.home else call.objects
+    home, since = sending.home or call.home, sending.since or call.since
+    return replace(call, objects=objects, home=home, since=since, is_first_try=is_first_try)
+
+
 def _entry_of(fields: list[Any]) -> Entry:
     entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
@@ -276,6 +295,8 @@ def _entry_of(fields: list[Any]) -> Entry:
         entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
     elif len(fields) > 4:
         entry.guard = fields[4]
+    if entry.mtime is not None or not entry.appended:  # Journals 1 and 2 have no stakes; a repeated append needs none.
+        entry.member = with_stake(entry.member)
     return entry
 
 

@@ -18,6 +18,7 @@ from qunfs.delegation.stand_in import StandIn
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
+from qunfs.objects.locks import LOCK
 from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
@@ -268,7 +269,7 @@ class Holder(StandIn):
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
             self._note_made(call, answer)
-            self._ask_for_more(call)
+            self._ask_for_more(call, changes is not None and not call.method.startswith(LOCK))
         return Completion(completion.ticket, answer, None)
 
     def _count_busy(self, call: Call, change: int) -> None:
@@ -290,12 +291,15 @@ class Holder(StandIn):
 
     # ---- what the holder does of its own accord
 
-    def _ask_for_more(self, call: Call) -> None:
-        """After an update: open a lease, or take an object that this mount keeps changing."""
+    def _ask_for_more(self, call: Call, is_change: bool) -> None:
+        """After an update: open a lease, or take an object that this mount keeps changing.
+
+        Taking replaces a mark, which counts as a change for updates that its last holder has queued.
+        """
         if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._holding = self._submit(self.tenure.hold(call.credentials), self._now)
             self._own[self._holding] = self._lease_ended
-        if not self.tenure.lease or self.tenure.copies.has(call.home):
+        if not is_change or not self.tenure.lease or self.tenure.copies.has(call.home):
             return
         if len(self._updates_of) > _COUNTED_MAX:
             self._updates_of.clear()
@@ -340,7 +344,7 @@ class Holder(StandIn):
         self._returning, self.tenure.owed = 0, b""
 
     def _send_chain(self) -> None:
-        chain, began = self.sender.next_chain(self._now), self._now
+        chain, began = self.sender.next_chain(self._now, self.wall_ns), self._now
         if chain is None:
             self.tenure.end()
             self._release(self.sender.obstacle)

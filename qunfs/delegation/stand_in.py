@@ -9,13 +9,14 @@ from enum import Enum
 from typing import Final
 
 from qunfs.delegation.backlog import Backlog, Entry
-from qunfs.delegation.conflicts import SETATTR, guarded, written_by
+from qunfs.delegation.conflicts import SETATTR, with_stake, written_by
 from qunfs.delegation.folding import folded
 from qunfs.delegation.sender import Sender
 from qunfs.delegation.tenure import Tenure
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.locks import LOCK
 from qunfs.objects.naming import CREATE
+from qunfs.objects.notes import NOTE
 from qunfs.objects.permissions import READ, SEARCH, allows
 from qunfs.objects.receipts import ONCE
 from qunfs.objects.revocations import GUARDED
@@ -146,7 +147,7 @@ class StandIn(Client):
     def _query_copy(self, call: Call) -> Execution | None:
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         ids, types = ids_and_types(call)
-        if method is None or _needs_receipts(call):
+        if method is None or _needs_replicas(call):
             return None
         if len(ids) > 1 or not copies.has(ids[0]) or (call.large and copies.is_large(ids[0])):
             return None
@@ -168,23 +169,22 @@ class StandIn(Client):
         """The answer of an update on the copies; None if it has to go to the replicas after all."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
         member = as_member(call, self.wall_ns, self.tenure.lease)
-        if method is None or _needs_receipts(call):
-            return None
-        if _has_no_guard(call) or (blocks is None and _names_blocks(call)):
+        if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)
         row = views[call.home].get(ATTRIBUTES_ROW) if call.method in (SETATTR, COMMIT, CREATE) else None
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
-        entry = Entry(member, call.fresh, run.answer, self._now)
+        if run.code is not Code.OK:
+            return None
+        entry = Entry(with_stake(member), call.fresh, run.answer, self._now)
         entry.before = None if call.method == COMMIT else row
-        if row is not None and run.code is Code.OK and call.method != CREATE:
-            seen = unpack_attributes(row)
-            entry.member, entry.mtime = guarded(member, seen), None if written_by(member) is None else seen.mtime
+        if row is not None and written_by(member) is not None:
+            entry.mtime = unpack_attributes(row).mtime
         if blocks is not None:
             entry.carry(blocks, appended)
-        if run.code is not Code.OK or not _may_wait(entry, call) or not self._keep(entry, views[call.home]):
+        if not _may_wait(entry, call) or not self._keep(entry, views[call.home]):
             return None
         for obj, view in views.items():
             copies.change(obj, view.writes, self._now)
@@ -204,9 +204,9 @@ class StandIn(Client):
         return True
 
 
-def _needs_receipts(call: Call) -> bool:
-    """Copies have none, and no claims either."""
-    return call.method.startswith(ONCE) or call.method.startswith(LOCK)
+def _needs_replicas(call: Call) -> bool:
+    """Copies have no receipts and no claims, and a note is there for others to see at once."""
+    return call.method.startswith(ONCE) or call.method.startswith(LOCK) or call.method == NOTE
 
 
 def _names_blocks(call: Call) -> bool:
@@ -220,8 +220,3 @@ def _may_wait(entry: Entry, call: Call) -> bool:
         return False
     entry.guard = b"" if call.guard is None else call.guard()
     return (not entry.guard or call.method in GUARDED) and len(entry.sent.wire) <= BYTES_MAX
-
-
-def _has_no_guard(call: Call) -> bool:
-    """Sent late, it could undo what others have set since."""
-    return call.method == "attr.setxattr" or call.method == "attr.removexattr" or call.method == "attr.note"

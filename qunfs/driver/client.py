@@ -45,6 +45,11 @@ class QuClient(Driver[Client]):
         self.observers: Final[list[Observer]] = []
         self._fastest_s, self._fastest_until = 0.0, 0.0
 
+    @property
+    def index(self) -> int:
+        """The client's number in the cluster."""
+        return self._principal.index
+
     async def query(self, *calls: Call) -> list[Answer]:
         """Answers in the order of the calls.
 

@@ -31,11 +31,6 @@ class HoldingClient(QuClient):
         """The state machine."""
         return cast(Holder, self._client)
 
-    @property
-    def index(self) -> int:
-        """The client's number in the cluster."""
-        return self._principal.index
-
     def delegate(self, mode: Mode, tag: bytes, backlog: Backlog) -> None:
         """Begin to use delegations, and to send what an earlier mount has left in the backlog."""
         self.holder.delegate(mode, tag, backlog, os.urandom(SESSION_BYTES), lambda line: log.error("%s", line))

@@ -9,7 +9,7 @@ from msgpack import unpackb
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
-from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, type_of
+from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -31,6 +31,7 @@ _FULL_KEPT: Final = 4096
 _RESIDUE_BITS: Final = 32
 """Random bits that pick a preferred quorum: enough to be uniform modulo any number of servers."""
 
+_NONCE_BITS: Final = 63
 _BLOCK_BYTES: Final = 512
 _NLINK: Final = 2
 """Its place in an attribute row."""
@@ -144,6 +145,8 @@ class Procedures:
         """``spreads``: whether wide directories below the root give their subdirectories other preferred quorums."""
         self._spreads = spreads
         self._core, self._n, self._randbits = core, n, randbits
+        self._client: int | None = getattr(core, "index", None)
+        """The number by which replicas know the core.  A core without one has no private ids."""
         self._removed: Callable[[int], None] = getattr(core, "removed", lambda _: None)
         """Tells a core that caches something of objects."""
         self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
@@ -181,14 +184,12 @@ class Procedures:
         (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
         return parse_answer(first.value) if first.value else refusal
 
-    def _new_file(self, directory: int) -> int:
-        """An id for a file in a directory: it shares the directory's preferred quorum."""
-        return new_id(directory % self._n, self._n, False, self._randbits)
-
-    def _new_directory(self, parent: int) -> int:
-        """An id for a directory: the first few in another share its preferred quorum, the rest spread over all."""
-        residue = parent if self._shares_quorum(parent) else self._randbits(_RESIDUE_BITS)
-        return new_id(residue % self._n, self._n, True, self._randbits)
+    def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
+        """An id and its nonce.  Files and the first few directories share their parent's preferred quorum."""
+        near = parent if not is_directory or self._shares_quorum(parent) else self._randbits(_RESIDUE_BITS)
+        if self._client is None:
+            return new_id(near % self._n, self._n, is_directory, self._randbits), b""
+        return new_private_id(self._client, near % self._n, self._n, is_directory, self._randbits(_NONCE_BITS))
 
     def _shares_quorum(self, parent: int) -> bool:
         """Sharing saves replicas fetches, but the root and wide directories must spread the work over all servers."""
@@ -231,6 +232,7 @@ class Procedures:
         fresh: tuple[int, ...] = (),
         more: tuple[int, ...] = (),
         time: int = 0,
+        nonce: bytes = b"",
     ) -> Reply:
         """Update objects of the namespace (``more``: others besides, whose ids nobody outside gave)."""
         _check_credentials(cred)
@@ -246,7 +248,7 @@ class Procedures:
             packed = _pack(argument)
         except Unsendable as error:
             return Reply(error.status)
-        call = Call(method, named, packed, cred, home=home, fresh=frozenset(fresh), time=time)
+        call = Call(method, named, packed, cred, home=home, fresh=frozenset(fresh), time=time, nonce=nonce)
         try:
             reply = parse_answer(await self._core.update(call))
         except NoRoom:

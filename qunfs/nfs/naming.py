@@ -112,7 +112,7 @@ class NamingProcedures(Procedures):
         tail = (changes_of(obj_attributes), verf if exclusive else None)
         missing: list[int] = []
         for _ in range(ATTEMPTS):
-            reply = await self._make(cred, "dir.create", dir, name, self._new_file(dir), tail)
+            reply = await self._make(cred, "dir.create", dir, name, tail)
             if reply.status is not nfsstat3.NFS3ERR_EXIST or how is createmode3.GUARDED:
                 return _created(reply, dir)
             obj, kind = reply.result
@@ -138,8 +138,7 @@ class NamingProcedures(Procedures):
 
     async def mkdir(self, cred: Credentials, dir: nfs_fh3, name: bytes, attributes: sattr3 = NO_CHANGE) -> MKDIR3res:
         """MKDIR (RFC 1813, section 3.3.9)."""
-        new = self._new_directory(dir)
-        made = _created(await self._make(cred, "dir.mkdir", dir, name, new, (changes_of(attributes),)), dir)
+        made = _created(await self._make(cred, "dir.mkdir", dir, name, (changes_of(attributes),)), dir)
         self._saw_directory(dir, made.dir_wcc.after)
         return made
 
@@ -148,7 +147,7 @@ class NamingProcedures(Procedures):
     ) -> SYMLINK3res:
         """SYMLINK (RFC 1813, section 3.3.10)."""
         tail = (changes_of(symlink_attributes), symlink_data)
-        return _created(await self._make(cred, "dir.symlink", dir, name, self._new_file(dir), tail), dir)
+        return _created(await self._make(cred, "dir.symlink", dir, name, tail), dir)
 
     async def mknod(
         self,
@@ -161,15 +160,16 @@ class NamingProcedures(Procedures):
     ) -> MKNOD3res:
         """MKNOD (RFC 1813, section 3.3.11) of a device, socket or fifo; ``spec``: a device's two numbers."""
         tail = (changes_of(attributes), type, spec)
-        return _created(await self._make(cred, "dir.mknod", dir, name, self._new_file(dir), tail), dir)
+        return _created(await self._make(cred, "dir.mknod", dir, name, tail), dir)
 
-    async def _make(
-        self, cred: Credentials, method: str, dir: nfs_fh3, name: bytes, new: int, tail: tuple[object, ...]
-    ) -> Reply:
+    async def _make(self, cred: Credentials, method: str, dir: nfs_fh3, name: bytes, tail: tuple[object, ...]) -> Reply:
         """Make a new object under a new name."""
         if not_a_directory(dir):
             return Reply(nfsstat3.NFS3ERR_NOTDIR)
-        return await self._update(cred, method, (dir, new), (dir, name, new, *tail), home=dir, fresh=(new,))
+        new, nonce = self._new_id(dir, method == "dir.mkdir")
+        return await self._update(
+            cred, method, (dir, new), (dir, name, new, *tail), home=dir, fresh=(new,), nonce=nonce
+        )
 
     async def link(self, cred: Credentials, file: nfs_fh3, dir: nfs_fh3, name: bytes) -> LINK3res:
         """LINK (RFC 1813, section 3.3.15)."""

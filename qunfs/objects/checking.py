@@ -116,7 +116,7 @@ def _bound(call: Invocation, where: int, name: bytes, obj: int) -> tuple[Directo
     return directory, entry
 
 
-@update("fsck.unbind", fields(int, bytes, int, int, bytes))
+@update("fsck.unbind", fields(int, bytes, int, int, bytes), any_id=True)
 def unbind(call: Invocation) -> None:
     """Remove a name of a missing object, or the second name of a directory.
 

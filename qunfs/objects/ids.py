@@ -10,6 +10,8 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Final
 
+from qunfs.protocol.model.private_ids import HASH_BITS, PRIVATE_RANGES, hash_of, nonce_of
+
 ROOT: Final = 1
 """The root directory."""
 
@@ -50,8 +52,12 @@ def is_valid(obj: int) -> bool:
 
 
 def part_of_files(obj: float) -> float:
-    """The fraction of all files with an id up to this one.  Ids are random; those of directories come last."""
-    return min(1.0, max(0.0, (obj - _FILE_BIT) / (1 << RANDOM_BITS)))
+    """The fraction of all files with an id up to this one.  Ids are random; those of directories come last.
+
+    Private ids come before the others, and each kind counts as if it were alone.
+    """
+    low = _FILE_BIT if obj >= _FILE_BIT else 1 << HASH_BITS
+    return min(1.0, max(0.0, (obj - low) / low))
 
 
 def type_of(obj: int) -> str:
@@ -70,8 +76,16 @@ def disguised(where: int, cookie: int, directory: bool) -> int:
 
 
 def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]) -> int:
-    """A random id with ``id % n == residue``."""
+    """A random id with ``id % n == residue``, which any client may use."""
     low = _DIRECTORY_BIT if directory else _FILE_BIT
     obj = low + randbits(RANDOM_BITS)
     obj += (residue - obj) % n
     return obj if obj < low + (1 << RANDOM_BITS) else obj - n
+
+
+def new_private_id(client: int, residue: int, n: int, directory: bool, number: int) -> tuple[int, bytes]:
+    """The same for one client alone, from a random number of 63 bits; and its nonce."""
+    low = PRIVATE_RANGES[directory] << HASH_BITS
+    while (obj := low + hash_of(nonce := nonce_of(client, number))) % n != residue:
+        number += 1
+    return obj, nonce

@@ -209,14 +209,14 @@ def query(
     return decorate
 
 
-def update(name: str, takes: Shapes, *, grows: bool = False) -> Callable[[Body], Body]:
+def update(name: str, takes: Shapes, *, grows: bool = False, any_id: bool = False) -> Callable[[Body], Body]:
     """Register an update of the namespace, as :func:`query` does; the body changes nodes and returns its result.
 
-    ``grows``: it is refused when disks are full.
+    ``grows``: it is refused when disks are full.  ``any_id``: see :class:`qunfs.protocol.model.operation.Method`.
     """
 
     def decorate(body: Body) -> Body:
-        @REGISTRY.update(name, grows=grows)
+        @REGISTRY.update(name, grows=grows, any_id=any_id)
         def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
             call = Invocation(views, context, takes)
             try:

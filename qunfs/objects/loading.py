@@ -95,7 +95,7 @@ def begin(call: Invocation) -> None:
     view.put(DUMP_ROW, dump)
 
 
-@update("load.put", fields(tuple), grows=True)
+@update("load.put", fields(tuple), grows=True, any_id=True)
 def put(call: Invocation) -> None:
     """Of (pieces): put pieces of objects there, one of each object.
 

@@ -73,6 +73,8 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
         member.client_time,
         member.home,
         lease=member.lease,
+        stake=member.stake,
+        nonce=member.nonce,
     )
 
 

@@ -2,7 +2,7 @@
 
 ::
 
-    qunfs mount journal 2 BOOT      a line: the format, and the machine's boot id or the word "sealed"
+    qunfs mount journal 3 BOOT      a line: the format, and the machine's boot id or the word "sealed"
     length, CRC-32, record ...      see qunfs/delegation/backlog.py
 
 A running mount never syncs it.  After a power cut it could hold updates that were done long ago, and sending them again
@@ -31,9 +31,9 @@ log = logging.getLogger(__name__)
 
 NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
-FORMAT: Final = _KIND + b"2 "
-_FORMAT_1: Final = _KIND + b"1 "
-"""Has fewer kinds of records."""
+FORMAT: Final = _KIND + b"3 "
+_EARLIER: Final = re.compile(_KIND + b"[12] ")
+"""These have fewer kinds of records, and fewer fields."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
 """The first line after a restart: a power cut may also leave zeros, or nothing."""
@@ -57,7 +57,7 @@ class JournalFile:
             return Backlog(self)
         except OSError as error:
             raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
-        line = line.replace(_FORMAT_1, FORMAT)
+        line = _EARLIER.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._path} was made by another release of qunfs: mount with that one once more")
         self._is_sealed = line == FORMAT + _SEALED

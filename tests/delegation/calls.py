@@ -53,7 +53,8 @@ def remove(where: int, name: bytes, obj: int) -> Call:
 
 
 def rename(where: int, name: bytes, obj: int, to_name: bytes, replaced: int) -> Call:
-    return _update("dir.rename", (where, name, where, to_name, obj, replaced, 0, None, False), where, obj, replaced)
+    argument = (where, name, where, to_name, obj, replaced, 0, None, False)
+    return _update("dir.rename", argument, where, *filter(None, (obj, replaced)))
 
 
 def wrote(obj: int, size: int, **more: int) -> Call:
@@ -82,6 +83,14 @@ def commit(obj: int) -> Call:
 
 def setxattr(obj: int, value: bytes) -> Call:
     return _update("attr.setxattr", (b"user.x", value, 0), obj)
+
+
+def note(obj: int) -> Call:
+    return _update("attr.note", (None, 0, 1), obj)
+
+
+def rmdir(where: int, name: bytes, obj: int) -> Call:
+    return _update("dir.rmdir", (where, name, obj), where, obj)
 
 
 def vain(obj: int) -> Call:

@@ -54,6 +54,15 @@ class Stage(Harness):
         self.clock.after(seconds, lambda: over.append(True))
         self.until(lambda: over, seconds + 1)
 
+    def bury(self) -> None:
+        """Let the replicas close, and then bury, what is due."""
+        for _ in range(2):
+            for server, replica in self.replicas.items():
+                replica.hurry()
+                for _ in range(10):
+                    self.dispatch(server, self.tick(server))
+                    self.wait(0.1)
+
     def set_room(self, room: Room) -> None:
         for server, replica in self.replicas.items():
             replica.room = room

@@ -14,8 +14,9 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.receipts import spent_bytes
 from qunfs.protocol.model.errors import OutcomeUnknown
+from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import Call, Code, Operation, parse_operation_untrusted
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.replica import duplicates
 from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
@@ -87,6 +88,23 @@ def test_long_answers_are_kept_for_sixteen_sessions():
         home.view.put(key, home.view.get(key) + bytes(10_000))
     assert home.entries() == DEFAULT_LIMITS.sessions_per_client
     assert home.run(3, 3000) is Code.FORGOTTEN
+
+
+def test_answers_that_grow_are_kept_for_sixteen_sessions_too():
+    home = Home()
+    for sequence, answer in ((1, b"short"), (2, bytes(10_000))):
+        for session in range(40):
+            key = key_of(1, session.to_bytes(16))
+            operation = Operation((), (), "", 1, b"", USER, START + 100 * sequence + session, sequence=sequence)
+            duplicates.remember(home.view, key, home.view.get(key), operation, answer, 16)
+    assert sum(len(entry) > 10_000 for _, entry in home.view.scan(b"\0d", b"\0e")) == 16
+
+
+def test_a_stamp_in_the_far_future_keeps_no_entry():
+    home = Home()
+    assert [home.run(1, 0, since=START + 999 * DAY), home.run(2, MINUTE, client=2)] == [1, 2]
+    assert home.entries() == 1
+    assert home.run(1, MINUTE, since=START + 999 * DAY) is Code.FORGOTTEN
 
 
 def test_one_update_drops_a_bounded_number_and_later_ones_the_rest():
@@ -178,6 +196,8 @@ def test_after_a_month_a_chain_is_given_up_aloud():
     holder = _killed_while_sending(stage, arrives=True)
     stage.now += 31 * 86400
     assert stage.other.do(remove(DIR, b"new", file(9))).ok
+    home = home_of_chains(holder.lease, DIR, 6)
+    stage.other.end(stage.other.begin(Call(VOID, ((home, LEASE_TYPE),), NO_ARGUMENT, USER, home)))  # it sweeps
     again = holder.restart()
     again.flush()
     assert ["no longer know" in line for line in again.log] == [True]

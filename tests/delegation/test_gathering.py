@@ -24,6 +24,7 @@ from tests.delegation.calls import (
     link,
     lookup,
     mkdir,
+    note,
     remove,
     rename,
     setxattr,
@@ -267,8 +268,9 @@ def test_late_writes_bring_their_size_and_undo_nothing(
     assert (found.size, found.mode, found.mtime) == (8, mode, mtime)
 
 
-def test_what_can_have_no_guard_is_never_gathered(holder: Actor) -> None:
-    assert not holder.knows(setxattr(FILE, b"1"))
+def test_a_note_is_never_gathered(holder: Actor) -> None:
+    assert holder.knows(setxattr(FILE, b"1"))
+    assert not holder.knows(note(FILE))
 
 
 def test_contents_go_after_the_removal(holder: Actor) -> None:
@@ -302,5 +304,5 @@ def test_contents_stay_if_the_file_has_got_another_name(stage: Stage, holder: Ac
     assert stage.other.do(link(FILE, DIR, b"second")).ok
     holder.is_stopped = False
     holder.flush()
-    assert holder.do(stat(FILE)).attributes(FILE).nlink == 1
+    assert holder.do(stat(FILE)).attributes(FILE).nlink == 2, "the late removal is refused"
     assert not deleted

@@ -103,7 +103,7 @@ def test_real_objects_cost_nothing_even_if_they_are_removed_at_once(stage):
         assert holder.do(create(DIR, b"brief", file(number))).ok
         assert holder.do(remove(DIR, b"brief", file(number))).ok
     assert holder.flush().error is None
-    assert max(_counted(stage, 1)) == 1, "its lease object"
+    assert max(_counted(stage, 1)) == 2, "its lease object and the home of its chains"
     counters = range(FIRST_COUNTER, FIRST_COUNTER + 3 * FEW)
     assert _taken(stage, lambda _, obj: _update(stage, obj, "counter.increment", "counter"), counters) == 3 * FEW
 

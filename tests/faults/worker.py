@@ -49,10 +49,11 @@ class Service(MetadataService):
 
     on_new: Callable[[int], object]
 
-    def _new_file(self, directory: int) -> int:
-        new = super()._new_file(directory)
-        self.on_new(new)
-        return new
+    def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
+        new, nonce = super()._new_id(parent, is_directory)
+        if not is_directory:
+            self.on_new(new)
+        return new, nonce
 
 
 async def increment(core: QuClient, counter: int) -> int:

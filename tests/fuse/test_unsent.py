@@ -115,7 +115,7 @@ def test_umount_without_replicas_says_what_is_unsent(site, holder, other):
         told = holder.umount(code=1)
     assert "2 unsent updates" in told
     assert str(holder.contents) in told
-    assert holder.journal.read_bytes().startswith(b"qunfs mount journal 2 sealed\n")
+    assert holder.journal.read_bytes().startswith(b"qunfs mount journal 3 sealed\n")
     holder.start()
     fsync(here)
     assert names(other.view(here)) == ["f"]

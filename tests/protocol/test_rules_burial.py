@@ -315,6 +315,25 @@ def test_a_repeated_removal_gets_its_first_answer_after_the_burial(yard) -> None
     assert yard.update(numbered).ok
 
 
+def test_a_liar_and_a_fast_clock_take_no_answer_away() -> None:
+    yard, liar, fast = Graveyard(threshold(1, 2)), 1, 2
+    client = yard.client()
+    assert yard.update(touching(FILE), client).ok
+    ticket = yard.begin(client, touching(FILE))
+    for server, payload in client.take_output()[0]:
+        yard.ask(server, payload)
+    assert yard.update(removing(FILE, b"f")).ok
+    for server in range(yard.quorums.n):
+        yard.start_on(server, yard.stores[server])
+        client.disconnected(server, yard.now)
+    yard.skews[fast] = 2 * HOUR_S
+    yard.sweep([fast])
+    yard.stores[liar].bury(FILE)
+    yard.commit(liar)
+    yard.connect(client)
+    assert parse_answer(yard.finish(client, ticket)).ok
+
+
 def test_an_update_that_may_have_run_on_a_buried_home_is_not_told_that_it_failed(yard) -> None:
     client = yard.client()
     assert yard.update(touching(FILE), client).ok

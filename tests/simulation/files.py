@@ -66,13 +66,11 @@ class _Service(MetadataService):
         super().__init__(core, n, chance.getrandbits)
         self._procedure = procedure
 
-    def _new_file(self, directory: int) -> int:
-        self._procedure.new = super()._new_file(directory)
-        return self._procedure.new
-
-    def _new_directory(self, parent: int) -> int:
-        self._procedure.new = super()._new_directory(parent if self._randbits(1) else ROOT)
-        return self._procedure.new
+    def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
+        self._procedure.new, nonce = super()._new_id(
+            ROOT if is_directory and not self._randbits(1) else parent, is_directory
+        )
+        return self._procedure.new, nonce
 
 
 class FilesClient(ClientNode):

@@ -32,7 +32,7 @@ class ReplicatedQu:
     """QueryUpdate of one client of theirs."""
 
     def __init__(self, replicas: Replicas, number: int = 1) -> None:
-        self.replicas, self.number = replicas, number
+        self.replicas, self.number, self.index = replicas, number, number
         self.client = replicas.new_client(Identity(number, bytes((number,)) * 16), Random(number))
         self.ask = replicas.attach(self.client, Origin(False, number, 1))
         self.calls: list[tuple[str, tuple[Call, ...]]] = []

@@ -12,7 +12,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, Registry, time_within
 from qunfs.protocol.model.packing import pack
 
-_OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
+_OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
+"""A chain has its home besides."""
 _FRAMING_BYTES: Final = 3
 """What msgpack puts before each member, and before all of them."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
@@ -26,9 +27,8 @@ def as_member(call: Call, wall_ns: int, lease: bytes = b"") -> Operation:
     """A call as it travels in a group, which has the session and sequence number for all.  ``lease``: not its own."""
     ids, types = ids_and_types(call)
     time, lease = time_within(call.time, wall_ns), lease or call.lease
-    return Operation(
-        ids, types, call.method, call.version, call.argument, call.credentials, time, call.home, lease=lease
-    )
+    called = (call.method, call.version, call.argument, call.credentials)
+    return Operation(ids, types, *called, time, call.home, lease=lease, nonce=call.nonce)
 
 
 class Group:

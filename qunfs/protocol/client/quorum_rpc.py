@@ -72,8 +72,8 @@ class Phase(metaclass=ABCMeta):
 
     __slots__ = (
         "alike", "asked", "began", "everyone", "expected", "is_for_one", "name", "number", "objects", "order",
-        "probe_at", "renewed", "replied", "replies", "resend_at", "resend_wait", "settle_at", "sufficient", "usual_s",
-        "wanted",
+        "probe_at", "renewed", "replied", "replies", "resend_at", "resend_wait", "sent", "sent_again", "settle_at",
+        "sufficient", "usual_s", "wanted",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +95,8 @@ class Phase(metaclass=ABCMeta):
         self.renewed = False
         """Whether the MACs that it began with have become invalid."""
         self.asked: dict[int, float] = {}
+        self.sent = self.sent_again = 0
+        """The bitmaps of the servers that were ever sent the request, and more than once."""
         self.number = self.wanted = self.sufficient = 0
         self.began = self.probe_at = self.resend_at = 0.0
         self.settle_at = math.inf
@@ -308,6 +310,8 @@ class QuorumRpc:
         self.counters["requests"] += len(servers)
         for server in servers:
             phase.asked[server] = now
+            phase.sent_again |= phase.sent & 1 << server
+            phase.sent |= 1 << server
             self.outgoing.append((server, phase.message(server)))
 
     def tick(self, now: float) -> None:

@@ -221,6 +221,14 @@ class UpdateRound(Phase):
                 met |= servers
         return self._quorums.exceeds_malevolent(met & ~self.later)
 
+    def leaves_doubt(self) -> bool:
+        """Whether a repair may complete the candidate, as it cannot if a whole quorum says or is known to lack it.
+
+        A server that was sent the request twice may have accepted it before it refused.
+        """
+        refusing = sum([servers for reply, servers in self.update_replies() if reply.status is not Status.ACCEPTED])
+        return not self._quorums.contains_quorum((1 << self._quorums.n) - 1 & ~self.sent | refusing & ~self.sent_again)
+
     def meets_tombstone(self) -> bool:
         """Whether any server says that it has buried one of the objects."""
         return any(reply.status is Status.BUSY and reply.code is Code.GONE for reply, _ in self.update_replies())

@@ -102,4 +102,4 @@ class OperationGivenUp(QunfsError):
 
 
 class OutcomeUnknown(OperationGivenUp):
-    """An update may have taken effect, and its answer is not kept any more.  It does not take effect from now on."""
+    """The replicas cannot be brought to tell whether an update takes effect.  It does so once at most."""

@@ -21,6 +21,8 @@ DISTURBED: Final = b"!"
 """Follows the lease in the mark of an object that somebody other than the holder has changed."""
 REPORT: Final = b"\xc1r"
 """Begins an answer that also tells the holder which rows changed.  It is invalid msgpack, so no method says it."""
+CONFLICT: Final = b"\xc1c"
+"""Begins the refusal of an update whose stake somebody else has changed.  What it would have answered follows."""
 
 LEASE_TYPE: Final = "lease"
 OPEN: Final = "lease.open"
@@ -35,6 +37,8 @@ _FIRST_BYTE: Final = 0x80
 """No object of the namespace has such an id."""
 BELL_TAG: Final = b"\xff\xff\xff"
 """The lease object with this tag is also its client's bell (:mod:`qunfs.objects.locks`)."""
+_CHAINS_BIT: Final = 1 << 55
+"""The highest bit of the client's number, which no client has."""
 _HOLDER_END: Final = 5
 _ID_END: Final = 8
 _ANY: Final = b"\xff" * (LEASE_BYTES - _HOLDER_END)
@@ -58,8 +62,14 @@ def object_of(lease: bytes) -> int:
     return int.from_bytes(lease[:_ID_END], "big")
 
 
+def home_of_chains(lease: bytes, beside: int, n: int) -> int:
+    """The object that remembers a mount's chains for the preferred quorum of an object.  Nothing removes it."""
+    first = object_of(lease) | _CHAINS_BIT
+    return first + (beside - first) % n
+
+
 def is_lease_object(obj: int) -> bool:
-    """Whether an id is among those of lease objects."""
+    """Whether an id is among those of lease objects, which the homes of chains are too."""
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
 
 

@@ -10,8 +10,8 @@ class Limits:
     servers_max: int = 64
     """A server bitmap is one 64-bit word; b=5 needs 26."""
 
-    objects_per_operation_max: int = 8
-    """RENAME needs five: two directories, the moved and the replaced object, the topology object."""
+    objects_per_operation_max: int = 9
+    """RENAME needs five.  A group's members have eight together, and a chain has its home besides."""
 
     records_per_history_max: int = 3
     """What is known to be established, what was accepted on it last, and the newest barrier: there is never more."""

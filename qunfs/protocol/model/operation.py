@@ -16,6 +16,7 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.private_ids import NONCE_BYTES
 
 RESERVED_PREFIX: Final = b"\x00"
 """Keys of an object's state that methods never see."""
@@ -128,6 +129,8 @@ class Method:
     """For updates: whether it is refused where disks are full."""
     alone: bool = False
     """For updates that replicas may lack or differ on: no group may have one, for they would all accept the group."""
+    any_id: bool = False
+    """For the superuser's updates that restore or mend a tree: they need no nonce for an unused private id."""
 
 
 NO_ARGUMENT: Final = b"\xc0"
@@ -193,11 +196,13 @@ class Registry:
 
         return decorate
 
-    def update(self, name: str, *, version: int = 1, grows: bool = False) -> Callable[[MethodBody], MethodBody]:
+    def update(
+        self, name: str, *, version: int = 1, grows: bool = False, any_id: bool = False
+    ) -> Callable[[MethodBody], MethodBody]:
         """Decorator that registers an update."""
 
         def decorate(body: MethodBody) -> MethodBody:
-            self.register(Method(name, version, MethodClass.UPDATE, body, grows=grows))
+            self.register(Method(name, version, MethodClass.UPDATE, body, grows=grows, any_id=any_id))
             return body
 
         return decorate
@@ -237,11 +242,13 @@ class Operation:
         "lease",
         "members",
         "method",
+        "nonce",
         "objects",
         "passes",
         "sequence",
         "session",
         "since",
+        "stake",
         "types",
         "version",
     )
@@ -264,12 +271,15 @@ class Operation:
         members: "tuple[Operation, ...]" = (),
         since: int = 0,
         lasting: bool = False,
+        stake: int = 0,
+        nonce: bytes = b"",
     ) -> None:
         """``received`` are the bytes it was parsed from, when it came over the network.
 
         ``lease`` is the caller's own and ``passes`` are for those of others; ``members``: a group's argument, parsed.
         ``since`` is the same in all attempts at an update: the ``client_time`` of the first, which need not give it.
-        ``lasting``: the update may be sent again after days.
+        ``lasting``: the update may be sent again after days.  ``stake``: an object that must have the undisturbed mark
+        of ``lease``.  ``nonce``: that of the private id of which the update makes an object.
         """
         self.objects: Final = objects
         self.types: Final = types
@@ -287,6 +297,8 @@ class Operation:
         self.members: Final = members
         self.since: Final = since or client_time
         self.lasting: Final = lasting
+        self.stake: Final = stake
+        self.nonce: Final = nonce
 
     @property
     def wire(self) -> bytes:
@@ -298,10 +310,13 @@ class Operation:
             else:
                 header = pack((self.types, self.method, self.version, uid, gid, groups))
             count = len(self.objects)
-            since = b"" if self.since == self.client_time else _SINCE.pack(self.since)
+            since = b"" if self.since == self.client_time else _WORD.pack(self.since)
+            stake = _WORD.pack(self.stake) if self.stake else b""
             flagged = count | (_HAS_SINCE if since else 0) | (_LASTING if self.lasting else 0)
+            flagged |= (_HAS_STAKE if stake else 0) | (_HAS_NONCE if self.nonce else 0)
             fixed = _FIXED.pack(self.client_time, self.home, self.session, self.sequence, len(header), flagged)
-            self._wire = b"".join((fixed, header, since, _IDS[count].pack(*self.objects), self.argument))
+            ids = _IDS[count].pack(*self.objects)
+            self._wire = b"".join((fixed, header, since, stake, self.nonce, ids, self.argument))
         return self._wire
 
     def __eq__(self, other: object) -> bool:
@@ -329,11 +344,13 @@ class _CallHeader:
 
 
 _FIXED: Final = struct.Struct(f">QQ{SESSION_BYTES}sQHB")
-"""Client time, home, session, sequence; the length of the header and the number of objects, with two flags.  Behind it
-lie the header in msgpack, ``since`` if it is flagged, the objects' ids and the argument.  Journals hold this too."""
+"""Client time, home, session, sequence; the length of the header and the number of objects, with four flags.  Behind it
+lie the header in msgpack; since, stake and nonce if flagged; the ids; and the argument.  Journals hold this too."""
 _HAS_SINCE: Final = 0x80
 _LASTING: Final = 0x40
-_SINCE: Final = struct.Struct(">Q")
+_HAS_STAKE: Final = 0x20
+_HAS_NONCE: Final = 0x10
+_WORD: Final = struct.Struct(">Q")
 _FIXED_BYTES: Final = _FIXED.size
 _SHAPE: Final = (tuple, str, int, int, int, tuple)
 _SHAPE_WITH_LEASES: Final = (tuple, str, int, int, int, tuple, bytes, bytes)
@@ -371,13 +388,16 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
     length: int
     flagged: int
     objects: tuple[int, ...]
-    since = 0
+    since, stake, nonce = 0, 0, b""
     try:
         client_time, home, session, sequence, length, flagged = _FIXED.unpack_from(data)
-        at, count = _FIXED_BYTES + length, flagged & (_LASTING - 1)
+        at, count = _FIXED_BYTES + length, flagged & (_HAS_NONCE - 1)
         if flagged & _HAS_SINCE:
-            since = _SINCE.unpack_from(data, at)[0]
-            at += _SINCE.size
+            since, at = _WORD.unpack_from(data, at)[0], at + _ID_BYTES
+        if flagged & _HAS_STAKE:
+            stake, at = _WORD.unpack_from(data, at)[0], at + _ID_BYTES
+        if flagged & _HAS_NONCE:
+            nonce, at = data[at : at + NONCE_BYTES], at + NONCE_BYTES
         objects = _IDS[count].unpack_from(data, at)
     except (struct.error, IndexError) as error:
         raise MalformedMessage("operation cut short, or on too many objects") from error
@@ -398,6 +418,7 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         and client_time < _TIME_END
         and since < _TIME_END
         and (home == 0 or home in objects)
+        and (stake == 0 or stake in objects)
     )
     if not sound:
         raise MalformedMessage("operation out of bounds")
@@ -419,9 +440,11 @@ def _operation_untrusted(data: bytes, group_time: int | None) -> Operation:
         data,
         header.lease,
         header.passes,
-        _members_untrusted(argument, objects, client_time) if header.has_members else (),
+        _members_untrusted(argument, objects, home, client_time) if header.has_members else (),
         since,
         bool(flagged & _LASTING),
+        stake,
+        nonce,
     )
 
 
@@ -430,7 +453,7 @@ def time_within(time: int, now: int) -> int:
     return time if time and now - AGO_MAX_NS < time < now else now
 
 
-def _members_untrusted(argument: bytes, objects: tuple[int, ...], group_time: int) -> tuple[Operation, ...]:
+def _members_untrusted(argument: bytes, objects: tuple[int, ...], home: int, group_time: int) -> tuple[Operation, ...]:
     try:
         wires = _unpack(argument, use_list=False, max_array_len=MEMBERS_MAX)
     except Exception as error:  # as for a header
@@ -438,8 +461,8 @@ def _members_untrusted(argument: bytes, objects: tuple[int, ...], group_time: in
     if type(wires) is not tuple or set(map(type, wires)) != {bytes}:
         raise MalformedMessage("group's members of a wrong shape")
     members = tuple([_operation_untrusted(wire, group_time) for wire in wires])
-    if {obj for member in members for obj in member.objects} != set(objects):
-        raise MalformedMessage("group on other objects than its members")
+    if {obj for member in members for obj in member.objects} not in (set(objects), set(objects) - {home}):
+        raise MalformedMessage("group on other objects than its members and its home")
     return members
 
 
@@ -516,6 +539,8 @@ class Call:
     """For updates that may be queued: gives the claims that must not be revoked before they run."""
     for_update: bool = False
     """For queries in a batch: an update will follow, so histories are to come with MACs, as for a single query."""
+    nonce: bytes = b""
+    """For an update that makes an object of a private id."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""
@@ -535,6 +560,7 @@ class Call:
             lease,
             only_if=self.only_if,
             guard=self.guard,
+            nonce=self.nonce,
         )
 
 

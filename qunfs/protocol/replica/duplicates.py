@@ -74,7 +74,8 @@ def remember(
     """Keep the answer of an update in place of ``entry``; whether it was time to sweep, as it mostly is not."""
     stamp = max(operation.since, operation.client_time) // 1000
     sweeps = entry is None or _stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
-    if sweeps and _sweep(home, key, operation.client_time // 1000) >= sessions and entry is None:
+    is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
+    if is_crowded and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
         _make_room(home, key, operation.lasting, sessions)
     home.put(key, _entry(operation.sequence, stamp, operation.lasting, answer))
     return sweeps
@@ -105,7 +106,8 @@ def _is_lasting(entry: bytes) -> bool:
 
 
 def _is_old(entry: bytes, now: int) -> bool:
-    return _stamp_of(entry) + (LASTING_US if _is_lasting(entry) else KEPT_US) < now
+    """A stamp that no admitted clock has reached counts as old, since a client chooses its ``since``."""
+    return not now - (LASTING_US if _is_lasting(entry) else KEPT_US) <= _stamp_of(entry) <= now + KEPT_US
 
 
 def _horizon_key(key: bytes, lasting: bool) -> bytes:
@@ -138,9 +140,9 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
 
 
 def _make_room(home: ObjectView, own: bytes, lasting: bool, sessions: int) -> None:
-    """Drop the least recent sessions of one client so that one more fits; other clients are untouched."""
-    size = 0
-    for newer, (key, entry) in enumerate(_newest_first(home, own[:_CLIENT_END], lasting), start=1):
+    """Drop the least recent sessions of one client so that a new or longer entry fits; other clients are untouched."""
+    size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], lasting) if row[0] != own]
+    for newer, (key, entry) in enumerate(others, start=1):
         size += max(len(entry), ENTRY_BYTES_MIN)
         if newer >= sessions and size >= CLIENT_BYTES_MAX:
             _drop(home, key, entry)

@@ -11,6 +11,7 @@ import msgpack
 
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Registry
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -22,7 +23,7 @@ _FORGIVEN_MS: Final = 86_400
 """A thousand ids a day are nothing to speak of."""
 _NAMED_MS: Final = ALLOWANCE // 2 * _FORGIVEN_MS
 _NAMED_MS_MAX: Final = 4 * _NAMED_MS
-_OBJECTS_MAX: Final = 8
+_OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
 """Of one request, which may overdraw the allowance."""
 _NOTE: Final = b"litter"
 _NOTED_EVERY: Final = 128

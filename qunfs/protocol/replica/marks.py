@@ -20,14 +20,21 @@ def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
     return leases
 
 
+def is_in_conflict(operation: Operation, views: dict[int, Overlay]) -> bool:
+    """Whether an update would overwrite or remove what somebody else has changed since its caller saw it."""
+    return operation.stake != 0 and views[operation.stake].get(MARK_KEY) != operation.lease
+
+
 def note_disturbance(lease: bytes, views: dict[int, Overlay], earlier: Earlier) -> None:
-    """Flag the marks of others on objects that an update has changed.
+    """Flag the marks of others on objects that an update has changed.  Claims to locks are no change.
 
     The marks stay: a pass can be forged, and correct clients must go on recalling the lease.
     """
     for obj, view in views.items():
         mark = view.get(MARK_KEY)
-        if mark is not None and mark != lease and len(mark) == LEASE_BYTES and _written(view, earlier.get(obj)):
+        if mark is None or mark == lease or len(mark) != LEASE_BYTES:
+            continue
+        if _without_reserved(_written(view, earlier.get(obj))):
             view.put(MARK_KEY, mark + DISTURBED)
 
 

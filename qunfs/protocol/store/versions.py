@@ -88,8 +88,10 @@ from qunfs.protocol.store.version_tree import (
     record_parent,
 )
 
-FORMAT: Final = b"qunfs 5 "
-_FORMAT_BEFORE: Final = b"qunfs 4 "
+FORMAT: Final = b"qunfs 6 "
+_FORMAT_5: Final = b"qunfs 5 "
+"""It is good as it is.  Its programs would take a record on nine objects for damage."""
+_FORMAT_4: Final = b"qunfs 4 "
 """Its rows are good as they are; its log was written with no bound on the bytes of old versions."""
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
@@ -133,14 +135,14 @@ class VersionStore(Forgetting):
         found = self._rows.get(_META)
         if found is None:
             self._rows.apply([(_META, expected), *initial])
-        elif found in (RELEASED_FORMAT + digest, _FORMAT_BEFORE + digest):
+        elif found in (RELEASED_FORMAT + digest, _FORMAT_4 + digest, _FORMAT_5 + digest):
             if found.startswith(RELEASED_FORMAT):
                 self._rows = ReleasedRows(rows, _META, expected)
-            self._bytes_per_kept = 1 << 30
+            self._bytes_per_kept = BYTES_PER_KEPT if found.startswith(_FORMAT_5) else 1 << 30
             self._replay()
             self._checkpoint([(_META, expected)], True)
             self._rows, self._bytes_per_kept = rows, BYTES_PER_KEPT
-        elif not found.startswith((FORMAT, _FORMAT_BEFORE, RELEASED_FORMAT)):
+        elif not found.startswith((FORMAT, _FORMAT_5, _FORMAT_4, RELEASED_FORMAT)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: go on with that one, or make a new cluster"
             )

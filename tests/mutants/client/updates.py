@@ -63,8 +63,8 @@ def accepted_and_answered_add_up() -> None:
 def reissues_get_a_new_sequence() -> None:
     """A re-issued update is another one."""
 
-    def renumbered(real, context, call, ids, types, sequence, since):
-        return real(context, call, ids, types, context.sequence * 1000 + context.counters["retries"], since)
+    def renumbered(real, context, call, sequence, *rest):
+        return real(context, call, context.sequence * 1000 + context.counters["retries"], *rest)
 
     wrap(update._stamp, renumbered)
 

@@ -134,9 +134,3 @@ def stopped_chains_dropped() -> None:
         return real(self, call, Completion(done.ticket, done.result, done.error and OperationRefused()), now)
 
     wrap(Sender.ended, for_good)
-
-
-@mutant("7: contents stay if answers differ", WHERE, f"{TESTS}::test_contents_stay_if_the_file_has_got_another_name")
-def contents_of_linked_files_deleted() -> None:
-    """The holder believes its own count of a file's names."""
-    returns(conflicts.removed_by, [])

@@ -80,7 +80,7 @@ def receipts_are_reported() -> None:
 @mutant("only replicas know receipts", WHERE, f"{REPEATS}::test_with_a_delegation")
 def copies_are_asked_for_receipts() -> None:
     """The holder finds none."""
-    returns(stand_in._needs_receipts, False)
+    returns(stand_in._needs_replicas, False)
 
 
 @mutant(

@@ -2,6 +2,7 @@
 
 from qunfs.protocol.client import gone, repair
 from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.update import _Attempts
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import parsing
 from qunfs.protocol.model.history import ZERO_HISTORY
@@ -136,12 +137,21 @@ def learners_take_a_closers_record() -> None:
     replace(learning_rule._renewal, lambda _obj, shown: shown)
 
 
-@mutant("b+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")
+@mutant("t+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")
 def one_witness_is_enough() -> None:
     """A liar makes a file vanish."""
     wrap(
         gone._Inquest.__init__,
-        lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_malevolent=bool), *rest),
+        lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=bool), *rest),
+    )
+
+
+@mutant("b+1 are too few for that", DEAD, f"{RULES}::test_a_liar_and_a_fast_clock_take_no_answer_away")
+def fast_clocks_are_witnesses() -> None:
+    """A caller hears that nobody knows, although most replicas have its answer."""
+    wrap(
+        gone._Inquest.__init__,
+        lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=quorums.exceeds_malevolent), *rest),
     )
 
 
@@ -165,7 +175,7 @@ def repairs_cling_to_siblings() -> None:
 )
 def buried_homes_never_ran_anything() -> None:
     """An update that took effect is reported as stale."""
-    returns(gone.require_never_run, None)
+    wrap(_Attempts._without_home, lambda real, self, operation: real(Altered(self, may_have_run=False), operation))
 
 
 @mutant(

@@ -2,7 +2,8 @@
 
 from qunfs.admin import litter as naming
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import group, update
+from qunfs.protocol.client import group
+from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.replica import duplicates, litter
 from qunfs.protocol.replica.litter import LitterLimit
@@ -58,19 +59,31 @@ def chains_are_soon_forgotten() -> None:
 
 
 @mutant(
-    "a first attempt is not given up",
+    "an update that cannot have run is not given up",
     ONCE,
-    f"{OLD}::test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_horizon",
+    "tests/delegation/test_outcomes.py::test_an_attempt_that_has_lost_a_race_leaves_no_doubt",
 )
 def first_attempts_are_forgotten() -> None:
     """A machine whose clock is ahead makes new updates fail at another of the same name."""
-    returns(update._cannot_have_run, False)
+    returns(UpdateRound.leaves_doubt, True)
 
 
 @mutant("a retry is", ONCE, f"{OLD}::test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows")
 def retries_pass_the_horizon() -> None:
     """An update whose replies were lost runs twice."""
-    returns(update._cannot_have_run, True)
+    returns(UpdateRound.leaves_doubt, False)
+
+
+@mutant("an entry that grows needs room", ONCE, f"{OLD}::test_answers_that_grow_are_kept_for_sixteen_sessions_too")
+def answers_grow_freely() -> None:
+    """A client makes many short entries, and then replaces each by a long one."""
+    wrap(duplicates._make_room, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
+
+
+@mutant("a stamp in the future is old", ONCE, f"{OLD}::test_a_stamp_in_the_far_future_keeps_no_entry")
+def future_stamps_stay() -> None:
+    """A client has its answers kept for centuries."""
+    wrap(duplicates._is_old, lambda real, entry, now: real(entry, now) and duplicates._stamp_of(entry) < now)
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)

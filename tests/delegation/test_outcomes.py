@@ -1,0 +1,84 @@
+"""The rules of docs/internals/protocol.md, "What the caller is told"."""
+
+from dataclasses import replace
+
+import pytest
+
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongClock
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.replica import duplicates
+from tests.delegation.calls import DIR, FILE, chmod, create, mkdir, remove, stat
+from tests.delegation.stage import USERS, Actor, Stage
+from tests.delegation.test_forgetting import INCREMENT
+
+
+def _unheard(stage: Stage, actor: Actor, call) -> int:
+    """Begin an update that runs, while its client is paused and loses the replies."""
+    actor.is_stopped = True
+    ticket = actor.begin(call)
+    stage.wait(1)
+    return ticket
+
+
+def _resumed(actor: Actor, ticket: int):
+    actor.is_stopped = False
+    actor.set_timer(actor.now())
+    return actor.end(ticket)
+
+
+def _set_clock_back(stage: Stage, actor: Actor) -> None:
+    stage.now += 660
+    actor.skew_s = -660
+
+
+def _take_rights(stage: Stage, _actor: Actor) -> None:
+    stage.rights[1] = replace(USERS, read_write=False)
+
+
+@pytest.mark.parametrize(("obstacle", "refusal"), [(_set_clock_back, WrongClock), (_take_rights, OperationRefused)])
+def test_a_refusal_after_an_attempt_without_replies_says_nothing(stage: Stage, obstacle, refusal: type) -> None:
+    actor = Actor(stage, 1)
+    assert actor.end(actor.begin(INCREMENT)).result == pack(1)
+    ticket = _unheard(stage, actor, INCREMENT)
+    obstacle(stage, actor)
+    error = _resumed(actor, ticket).error
+    assert (type(error), type(error.__cause__)) == (OutcomeUnknown, refusal)
+    assert type(actor.end(actor.begin(INCREMENT)).error) is refusal, "this one is refused from the start"
+    assert stage.other.end(stage.other.begin(INCREMENT)).result == pack(3)
+
+
+def test_a_paused_clock_does_not_make_an_update_look_new(stage: Stage) -> None:
+    actor = Actor(stage, 1)
+    assert all(actor.do(call).ok for call in (mkdir(ROOT, b"dir", DIR), create(DIR, b"file", FILE), chmod(FILE, 0o600)))
+    ticket = _unheard(stage, actor, chmod(FILE, 0o400))
+    assert stage.other.do(remove(DIR, b"file", FILE)).ok
+    stage.now += 7200
+    stage.bury()
+    actor.skew_s = -7200
+    assert isinstance(_resumed(actor, ticket).error, OutcomeUnknown)
+
+
+def test_a_new_update_of_a_buried_file_is_told_that_it_is_gone(stage: Stage) -> None:
+    actor = Actor(stage, 1)
+    assert all(actor.do(call).ok for call in (mkdir(ROOT, b"dir", DIR), create(DIR, b"file", FILE)))
+    assert stage.other.do(remove(DIR, b"file", FILE)).ok
+    stage.now += 7200
+    stage.bury()
+    assert actor.do(chmod(FILE, 0o400)).status == actor.do(stat(FILE)).status != 0
+
+
+def test_an_attempt_that_has_lost_a_race_leaves_no_doubt(stage: Stage, monkeypatch) -> None:
+    monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
+    actor = Actor(stage, 1)
+    assert actor.end(actor.begin(INCREMENT)).result == pack(1)
+    for _ in range(18):
+        twin = Actor(stage, 1)
+        twin.skew_s = 60
+        twin.end(twin.begin(INCREMENT))
+    assert actor.end(actor.begin(INCREMENT)).result == pack(20)
+
+
+def test_an_argument_that_replicas_would_not_read_is_not_sent(stage: Stage) -> None:
+    error = stage.other.end(stage.other.begin(replace(INCREMENT, argument=bytes(65537)))).error
+    assert (type(error), stage.other.counters["method"]) == (OperationRefused, 0)

@@ -1,0 +1,134 @@
+"""Broken rules of conflicts, of private ids, and of what the caller of an update is told."""
+
+from qunfs.delegation import backlog, conflicts
+from qunfs.delegation.holder import Holder
+from qunfs.delegation.sender import Sender
+from qunfs.nfs.calls import Procedures
+from qunfs.protocol.client import update
+from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.client.update_round import UpdateRound
+from qunfs.protocol.model import lease, private_ids
+from qunfs.protocol.model.errors import OutcomeUnknown
+from qunfs.protocol.model.operation import CHAIN
+from qunfs.protocol.replica import admission, full_disk, marks
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+WHERE = "docs/internals/file-layer.md, conflicts"
+CHAINS = "docs/internals/protocol.md, groups"
+IDS = "docs/internals/protocol.md, private ids"
+TOLD = "docs/internals/protocol.md, what the caller is told"
+TESTS = "tests/delegation/test_conflicts.py"
+PRIVATE = "tests/delegation/test_private_ids.py"
+OUTCOMES = "tests/delegation/test_outcomes.py"
+LEAVES = f"{TESTS}::test_a_late_update_leaves_what_another_has_changed"
+SAYS_NOTHING = f"{OUTCOMES}::test_a_refusal_after_an_attempt_without_replies_says_nothing"
+
+
+@mutant("a stake must be undisturbed", WHERE, LEAVES)
+def stakes_ignored() -> None:
+    """A late journal destroys what others have written."""
+    returns(marks.is_in_conflict, False)
+
+
+@mutant("a rename has what it replaces at stake", WHERE, LEAVES)
+def renames_without_stake() -> None:
+    """A late rename replaces a file that another mount has rewritten."""
+    wrap(conflicts.with_stake, lambda real, member: member if member.method == "dir.rename" else real(member))
+
+
+@mutant("only the stake counts", WHERE, f"{TESTS}::test_changes_of_other_objects_are_no_conflict")
+def every_object_at_stake() -> None:
+    """A removal is dropped because another mount has made a file beside it."""
+    replace(conflicts.with_stake, lambda member: conflicts.with_packed_argument(member, member.argument, member.home))
+
+
+@mutant("no ctime is sent", WHERE, f"{TESTS}::test_a_callers_guard_is_checked_when_the_update_is_acknowledged")
+def late_guards_kept() -> None:
+    """An update is dropped because the one before it ran late."""
+    replace(conflicts._with_argument, lambda member, _: member, inside=conflicts.with_stake)
+
+
+@mutant("locks are no change", WHERE, f"{TESTS}::test_locks_are_no_conflict")
+def locks_disturb() -> None:
+    """A reader's lock makes another mount lose its updates."""
+    replace(marks._without_reserved, lambda rows: rows, inside=marks.note_disturbance)
+
+
+@mutant("only changes lead to taking", WHERE, f"{TESTS}::test_a_mount_takes_no_object_that_it_fails_to_change")
+def failures_take_objects() -> None:
+    """A mount that changes nothing makes another lose its updates."""
+    wrap(Holder._ask_for_more, lambda real, self, call, _: real(self, call, True))
+
+
+@mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")
+def writes_follow_a_refused_creation() -> None:
+    """Another's file gets what was written."""
+    wrap(Sender._lose, lambda real, self, entry, *rest: real(self, Altered(entry, fresh=frozenset()), *rest))
+
+
+@mutant(
+    "a chain has a home of its own", CHAINS, f"{TESTS}::test_a_chain_is_remembered_when_what_it_has_removed_is_buried"
+)
+def chains_live_in_their_members() -> None:
+    """A chain's answer is buried with a file that it has removed."""
+    returns(lease.home_of_chains, 0, inside=backlog.Backlog.chain)
+
+
+@mutant("that home may be new on full disks", CHAINS, f"{TESTS}::test_a_first_chain_can_remove_on_full_disks")
+def first_chains_need_room() -> None:
+    """A mount cannot make room."""
+    full_disk._ON_UNUSED_IDS = tuple(name for name in full_disk._ON_UNUSED_IDS if name != CHAIN)
+
+
+@mutant(
+    "a chain in doubt is tried again", TOLD, f"{TESTS}::test_a_chain_that_may_have_run_waits_for_the_clock_to_be_set"
+)
+def doubtful_chains_dropped() -> None:
+    """A wrong clock loses a journal."""
+
+    def without_cause(real, self, call, done, now):
+        return real(self, call, Completion(done.ticket, done.result, done.error and OutcomeUnknown()), now)
+
+    wrap(Sender.ended, without_cause)
+
+
+@mutant("a private id needs its nonce", IDS, f"{PRIVATE}::test_another_client_cannot_use_it")
+def any_id_for_anybody() -> None:
+    """A stranger takes the id of a file that is being made."""
+    returns(private_ids.may_begin, True)
+
+
+@mutant("a nonce is one client's", IDS, f"{PRIVATE}::test_nor_with_its_nonce")
+def any_nonce_for_anybody() -> None:
+    """A lying replica passes a nonce on."""
+    returns(private_ids.owner_of, 2, inside=admission.lease_refusal)
+
+
+@mutant("procedures use them", IDS, f"{PRIVATE}::test_procedures_choose_private_ids")
+def public_ids_chosen() -> None:
+    """New files get ids that anybody may take."""
+    wrap(Procedures._new_id, lambda real, self, *rest: real(Altered(self, _client=None), *rest))
+
+
+@mutant("a refusal tells of one attempt", TOLD, SAYS_NOTHING)
+def refusals_tell_of_all_attempts() -> None:
+    """A caller repeats an append that has arrived."""
+    replace(update.unknown_after, lambda refusal: refusal)
+
+
+@mutant("a server that was asked twice may have accepted", TOLD, SAYS_NOTHING)
+def second_replies_believed() -> None:
+    """A caller repeats an append whose first replies were lost."""
+    wrap(UpdateRound.leaves_doubt, lambda real, self: real(Altered(self, sent_again=0)))
+
+
+@mutant("a long argument is refused", TOLD, f"{OUTCOMES}::test_an_argument_that_replicas_would_not_read_is_not_sent")
+def long_arguments_sent() -> None:
+    """Replicas hang up at each attempt."""
+
+    def unbounded(real, context, *rest):
+        return real(Altered(context, limits=Altered(context.limits, argument_bytes_max=1 << 30)), *rest)
+
+    wrap(update.update, unbounded)
