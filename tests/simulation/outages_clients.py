@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 TAG: Final = b"tag"
 STORING_S: Final = 0.005
 """How long block servers take."""
+WINDOW_S: Final = 590.0
+"""No correct server refuses a clock that is off by less."""
 Task = Coroutine[int, Any, None]
 """It yields the ticket that it waits for."""
 
@@ -186,6 +188,8 @@ class Mount(ClientNode):
             self.world.trace(f"{self.address} goes on, {missed_s:.0f} s behind")
             self._missed_s += missed_s
             self.folder.behind_s += missed_s
+            for update in self.under_way_now:
+                update.has_wrong_clock = self.folder.behind_s > WINDOW_S
             self._unaware_until = self.now() + LEASE_S
             for link in [link for link in self._links.values() if not link.up]:
                 self.on_broken(link)
@@ -250,8 +254,9 @@ class Mount(ClientNode):
     # ---- what users do
 
     def take(self, obj: int) -> None:
-        """Ask for a delegation, as a mount does for what it keeps using."""
+        """Ask for a delegation, as a mount does for the entries that it expects to remove next."""
         self.world.trace(f"{self.address} takes {self.world.name_of(obj)}")
+        self.world.oracles.takes(self.address.index, obj)
         self._spawn(self._service(_Core(self)).take(CRED, obj))
 
     def look_at(self, obj: int) -> None:
@@ -260,6 +265,7 @@ class Mount(ClientNode):
     def do(self, update: Update) -> None:
         """Begin an update."""
         self.under_way_now.append(update)
+        update.has_wrong_clock = self.folder.behind_s > WINDOW_S
         self._spawn(self._run(self._service(_Core(self, update)), update), lambda: self.under_way_now.remove(update))
 
     async def _run(self, service: MetadataService, update: Update) -> None:

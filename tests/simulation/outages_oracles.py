@@ -38,6 +38,8 @@ OVERWRITES: Final = {
     "replace": ("rename",),
 }
 """By kind of update, the kinds whose signs it wipes from its object.  A removal wipes all."""
+KNOWN_FOR_S: Final = 1800.0
+"""Servers keep an answer for an hour, even if its object is removed.  Correct clocks take less than half of that."""
 
 
 class Told(Enum):
@@ -69,6 +71,10 @@ class Update:
     """From this moment on its mount may have missed what others did."""
     ran: float = inf
     """The moment when its sign appeared."""
+    began_s: float = 0.0
+    """In true seconds.  Servers count the age of its answer from then, even if a repair completes it days later."""
+    has_wrong_clock: bool = False
+    """Whether its machine's clock was behind while its caller waited."""
     is_covered: bool = False
     """Whether a later update of its client has run that wipes its sign, maybe before any version had that."""
 
@@ -127,6 +133,7 @@ class OutageOracles(BurialOracles, TreeOracles):
         """The states with which the next established ones are compared."""
         self._changes: dict[object, list[tuple[int, int]]] = defaultdict(list)
         """By what an update may need, when it was changed and by whom."""
+        self._takers: dict[int, set[int]] = defaultdict(set)
         self._queued: dict[int, list[Update]] = defaultdict(list)
 
     # ---- what servers report
@@ -219,14 +226,21 @@ class OutageOracles(BurialOracles, TreeOracles):
         had = {place for other in self.updates if other.obj == update.obj for place in other.places}
         return update.sign not in self.by_sign and had.isdisjoint(update.places[1:])
 
+    def takes(self, client: int, obj: int) -> None:
+        """A mount asks for a delegation.  That changes nothing, so it excuses nothing; complaints only mention it."""
+        self._takers[obj].add(client)
+
     def begin(self, update: Update) -> None:
         """An update is about to reach its mount's client."""
-        self.by_sign[update.sign] = update
+        self.by_sign[update.sign], update.began_s = update, self._clock.now
 
     def end(self, update: Update, told: Told, words: str, may_queue: bool) -> None:
         """The caller of an update has its answer."""
         update.told, update.words, update.ended = told, words, self._clock.events
         self._check_truth(update)
+        is_young = self._clock.now < update.began_s + KNOWN_FOR_S and not update.has_wrong_clock
+        if told is Told.NOTHING and update.ran < inf and is_young:
+            raise Violation(f"forgotten: {update} has taken effect minutes ago, and its caller is told {words}")
         if told is Told.RAN and update.ran == inf:
             if not may_queue:
                 raise Violation(f"untrue: {update} has not taken effect, and its caller is told {words}")
@@ -237,18 +251,21 @@ class OutageOracles(BurialOracles, TreeOracles):
         """A mount has nothing left to send.  Since that was last so, it has reported so many updates as gone wrong."""
         spoilt: set[object] = set()
         conflicts, dropped = 0, []
-        for update in self._queued.pop(client, ()):
+        queued = self._queued.pop(client, [])
+        taken = {obj for update in queued for obj in (update.obj, update.victim) if self._takers[obj] - {client}}
+        told = f"{len(taken)} of its objects were taken by others, and the log has {log}"
+        for update in queued:
             needs = update.needs()
             if needs & spoilt or any(self._is_changed_by_others(key, update) for key in needs):
                 conflicts += 1
                 spoilt |= update.spoils()
                 dropped += [] if update.has_run else [update]
             elif not update.has_run:
-                raise Violation(f"dropped: {update} was acknowledged and has met no conflict; the log has {log}")
+                raise Violation(f"dropped: {update} was acknowledged and has met no conflict; {told}")
         if dropped and not reports:
             raise Violation(f"untrue: {dropped[0]} was acknowledged and is dropped without a report")
         if reports > conflicts:
-            raise Violation(f"untrue: c{client} reports {reports} updates, and {conflicts} have met a conflict: {log}")
+            raise Violation(f"untrue: c{client} reports {reports} updates, and {conflicts} have met a conflict; {told}")
         self.seen["conflicts reported"] += reports
 
     def _is_changed_by_others(self, key: object, update: Update) -> bool:
