@@ -1,4 +1,4 @@
-"""Calling the methods of claims and bells.  Errors of the update core pass through."""
+"""This module calls the methods of claims and bells.  Errors of the update core pass through."""
 
 import contextlib
 from collections.abc import Sequence
@@ -20,24 +20,24 @@ from qunfs.protocol.model.packing import pack
 
 
 class Claim(NamedTuple):
-    """What one locker has on one file."""
+    """A claim is what one locker has on one file."""
 
     name: bytes
     asked: int = 0
     answered: int = 0
-    """How often it has been asked, and up to which of those questions it has answered."""
+    """The claim has been asked ``asked`` times, and has answered so many of those questions."""
     is_exact: bool = True
-    """Whether its owners really held all that when it was published."""
+    """This is true if the locker's programs really held all spans when the claim was published."""
     label: str = ""
     held: tuple[Span, ...] = ()
     wanted: tuple[Span, ...] = ()
     """The replicas add these to the held ones as soon as they can."""
     queued: tuple[Span, ...] = ()
-    """Waiters behind owners of the same locker; only for showing."""
+    """These wait behind programs of the same locker, and are published only to be shown."""
     access: bytes = b""
-    """The file's owner, group and mode when the replicas made it."""
+    """The file had this owner, group and mode when the replicas made the claim."""
     lingers: bool = False
-    """For publishing: whether it is to stay on a nameless file although it is empty."""
+    """A claim that is published with this stays on a nameless file although it is empty."""
 
     @property
     def client(self) -> int:
@@ -45,12 +45,12 @@ class Claim(NamedTuple):
 
 
 class View(NamedTuple):
-    """A file's claims after a method.  The status is STALE if the file is removed and has no claim left."""
+    """A view shows a file's claims after a method.  The status is STALE if the file is removed and has none left."""
 
     status: nfsstat3
     access: bytes
     changed_ns: int
-    """When the claims of a nameless file had last changed before; 0 for other files."""
+    """The claims of a nameless file had last changed at this time.  It is 0 for other files."""
     claims: tuple[Claim, ...]
 
     def named(self, name: bytes) -> Claim | None:
@@ -58,18 +58,18 @@ class View(NamedTuple):
 
 
 class Rings(NamedTuple):
-    """What a bell says."""
+    """A bell answers with this."""
 
     total: int
     revoked: int
-    """How many claims of its client have ever been revoked."""
+    """So many claims of the bell's client have ever been revoked."""
     files: Sequence[int]
     is_all: bool
-    """Whether it was rung for no other files."""
+    """This is true if the bell was rung for no other files."""
 
 
 class Claims:
-    """For one client."""
+    """One client calls the methods through this.  Its badge tells them who calls."""
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
@@ -87,7 +87,7 @@ class Claims:
         label = claim.label.encode(errors="replace")[:LABEL_BYTES_MAX].decode(errors="ignore").encode()
         head = (claim.name, is_new, is_greedy, claim.lingers, claim.answered, claim.is_exact, label)
         argument = (*head, claim.held, claim.wanted, claim.queued)
-        return await self._update(PUBLISH, obj, argument, who, lease=badge_of(self._client))
+        return await self._update(PUBLISH, obj, argument, who)
 
     async def ask(self, obj: int, claim: Claim, who: Credentials) -> View:
         return await self._update(ASK, obj, claim.name, who, (bell_of(claim.client),))
@@ -97,18 +97,19 @@ class Claims:
         return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
 
     async def hear(self, total: int, who: Credentials) -> Rings:
-        """The rings of this client's bell since it had so many."""
-        (answer,) = await self._core.query(Call(HEAR, ((bell_of(self._client), LEASE_TYPE),), pack(total), who))
+        """Return the rings of this client's bell since it had so many."""
+        call = Call(HEAR, ((bell_of(self._client), LEASE_TYPE),), pack(total), who, lease=badge_of(self._client))
+        (answer,) = await self._core.query(call)
         return Rings(*msgpack.unpackb(answer.value))
 
     async def _update(
-        self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = (), lease: bytes = b""
+        self, method: str, obj: int, argument: object, who: Credentials, beside: Sequence[int] = ()
     ) -> View:
-        """In the name of the owner or of root if need be: descriptors and claims outlast a chmod and a chown."""
+        """Act for the owner or for root if need be, since descriptors and claims outlast a chmod and a chown."""
         objects = ((obj, type_of(obj)), *[(other, LEASE_TYPE) for other in beside])
 
         async def send(user: Credentials) -> View:
-            call = Call(method, objects, pack(argument), user, obj, lease=lease)
+            call = Call(method, objects, pack(argument), user, obj, lease=badge_of(self._client))
             return _view(split_report(await self._core.update(call))[0])
 
         view = await send(who)

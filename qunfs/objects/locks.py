@@ -208,11 +208,14 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     """On those and its ledger, of (name, number): remove the claim unless it has answered that question, if not 0."""
     file = _File(views, context, _NAME_AND_NUMBER, 3)
     name, number = context.argument
+    if not context.lease:
+        raise ValueError("the ledger must know who revokes")
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims or (number and file.claims[name].answered >= number):
         return file.refusal(nfsstat3.RETRY)
-    note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context)
+    if not note_revocation(views[ledger_of(client_of(name))], name, file.claims[name].access, context):
+        return file.refusal(nfsstat3.NFS3ERR_ACCES)  # The file's owner and root still can.
     file.drop(name)
     file.serve(name)
     _ring(views[bell_of(client_of(name))], context.objects[0], 1)
@@ -222,6 +225,8 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
 @REGISTRY.query(HEAR)
 def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Of a bell and a count of its rings: (the present count, that of revocations, the files since, if that is all)."""
+    if not context.lease or context.objects[0] != bell_of(holder_of(context.lease)):
+        raise ValueError("not the caller's bell")
     count, forgotten, revoked, rings = msgpack.unpackb(_first(views, context, _NUMBER, 1).get(BELL_ROW) or _NEVER_RUNG)
     files = [obj for obj, number in rings if number > context.argument]
     return pack((count, revoked, files, forgotten <= context.argument <= count))

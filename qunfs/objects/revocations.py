@@ -3,13 +3,14 @@
 A *guard* is how many revocations its client knew of, and then name and access of each claim.  The ledger is not the
 bell, which is queried all the time, nor the locked file, which may be buried.
 
-A *door* is a way to open files: as some owner, in some group, or as anybody.  A revocation is noted under the door of
-its author, and counts only for claims whose files have that door.  So nobody can forge or crowd out those of others.
-A door's row is (the number of the last revocation that it has forgotten, [(name, number, time)]).
+A *door* is a way to open files: as some owner, in some group, or as anybody.  Each revoking client has a *page* for
+each of these three kinds.  A name that leaves a full page counts against all claims with a door between the page's
+lowest and highest.  A client's users and groups are ranges, so it can crowd out only claims that it could revoke.
 """
 
+import struct
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgpack
 
@@ -27,35 +28,43 @@ from qunfs.protocol.model.packing import pack
 UNLESS: Final = "lock.unless."
 """Before the name of a method: the same with a guard before its arguments, and the ledger behind its objects."""
 GUARDED: Final = (*METHODS, "attr.setattr")
-REVOKED_MAX: Final = 2048
-"""Names in a ledger.  A guard fails if the ledger has forgotten one that is newer than the guard."""
+REVOKED_MAX: Final = 256
+"""A page has at most so many names."""
 KEPT_NS: Final = 31 * 86_400 * 1_000_000_000
-"""How long a name is kept.  That outlasts the time for which a journal is sure to be sent."""
+"""A name is kept for so long, which outlasts the time for which a journal is sure to be sent."""
 
 _COUNT_BYTES: Final = 8
 _CLAIM_BYTES: Final = NAME_BYTES + ACCESS.size
 _OPENS: Final = READ | WRITE
-_ANYBODY: Final = b"o"
+_PAGES: Final = LEDGER_ROW + b"@"
+_AFTER_PAGES: Final = LEDGER_ROW + b"A"
+"""A page's key goes on with client and kind.  Behind the pages lie the rows of earlier releases, one for each door."""
+_HEAD: Final = struct.Struct(">QII")
+"""A page begins with the number of the last revocation that was crowded out, and its lowest and highest door."""
+_ENTRY: Final = struct.Struct(f">{NAME_BYTES}sQQ")
+"""Name, number and time of each revocation follow, the oldest first."""
 _REFUSAL: Final = pack((int(nfsstat3.NFS3ERR_IO), None, ()))
 
 
 def door_of(access: bytes, who: Credentials) -> bytes:
-    """By which a user may open a file; empty if there is none."""
+    """Return the kind of door by which a user may open a file, or nothing if there is none."""
     uid, gid, mode = ACCESS.unpack(access)
     if who.uid in (0, uid):
-        return b"u%d" % uid
+        return b"u"
     if not granted(mode, uid, gid, who) & _OPENS:
         return b""
-    return b"g%d" % gid if in_group(who, gid) else _ANYBODY
+    return b"g" if in_group(who, gid) else b"o"
 
 
-def _doors(access: bytes) -> list[bytes]:
+def _doors(access: bytes) -> dict[bytes, int]:
     uid, gid, mode = ACCESS.unpack(access)
-    return [b"u%d" % uid] + [door for door, bits in ((b"g%d" % gid, mode >> 3), (_ANYBODY, mode)) if bits & _OPENS]
+    return {
+        kind: n for kind, n, bits in ((b"u", uid, _OPENS), (b"g", gid, mode >> 3), (b"o", 0, mode)) if bits & _OPENS
+    }
 
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
-    """Empty without claims."""
+    """Make a guard, which is empty if there are no claims."""
     return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(claims) if claims else b""
 
 
@@ -78,27 +87,40 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
     )
 
 
-def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> None:
-    """Of a claim.  A user to whom the file was opened up after the claim was made counts as its owner."""
-    count, lost = _counts(ledger)
-    stored, now = dict(ledger.scan(LEDGER_ROW + b"\0", CLAIM_ROWS)), context.client_time
-    rows: dict[bytes, Any] = {key: msgpack.unpackb(row) for key, row in stored.items()}
-    own = LEDGER_ROW + (door_of(access, context.credentials) or _doors(access)[0])
-    rows.setdefault(own, [lost, []])[1].append([name, count + 1])
-    for row in rows.values():
-        row[1] = [[*entry, now][:3] for entry in row[1]]  # Entries of earlier releases have no time.
-        while row[1] and row[1][0][2] + KEPT_NS < now:
-            row[0] = row[1].pop(0)[1]
-    for _ in range(sum([len(row[1]) for row in rows.values()]) - REVOKED_MAX):
-        fullest = max(rows.values(), key=lambda row: len(row[1]))
-        fullest[0] = fullest[1].pop(0)[1]
-    for key, row in rows.items():
-        if not row[1]:
-            lost = max(lost, row[0])
+def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> bool:
+    """Note that the caller revokes a claim, and return whether there was room.
+
+    A file may have been opened up after the claim was made.  Then no door of the claim is the caller's, so the name
+    goes on a fourth page, which crowds nothing out.
+    """
+    count, expired = _counts(ledger)
+    expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
+    key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
+    page = ledger.get(key) or _HEAD.pack(0, door, door)
+    (crowded_out, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
+    if len(entries) >= REVOKED_MAX * _ENTRY.size:
+        if not kind:
+            return False
+        crowded_out, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
+    head = _HEAD.pack(crowded_out, min(lowest, door), max(highest, door))
+    ledger.put(key, head + entries + _ENTRY.pack(name, count + 1, context.client_time))
+    ledger.put(LEDGER_ROW, (count + 1).to_bytes(_COUNT_BYTES, "big") + expired.to_bytes(_COUNT_BYTES, "big"))
+    return True
+
+
+def _expire(ledger: ObjectView, expired: int, now: int) -> int:
+    """Drop the old names of all pages, and return the number of the last revocation that has gone in this way."""
+    for key, page in list(ledger.scan(_PAGES, _AFTER_PAGES)):
+        at = _HEAD.size
+        while at < len(page) and _ENTRY.unpack_from(page, at)[2] + KEPT_NS < now:
+            expired, at = max(expired, _ENTRY.unpack_from(page, at)[1]), at + _ENTRY.size
+        if at == len(page):
             ledger.delete(key)
-        elif pack(row) != stored.get(key):
-            ledger.put(key, pack(row))
-    ledger.put(LEDGER_ROW, (count + 1).to_bytes(_COUNT_BYTES, "big") + lost.to_bytes(_COUNT_BYTES, "big"))
+        elif at > _HEAD.size:
+            ledger.put(key, page[: _HEAD.size] + page[at:])
+    for key, _ in list(ledger.scan(_AFTER_PAGES, CLAIM_ROWS)) if expired else ():  # They are older than any page.
+        ledger.delete(key)
+    return expired
 
 
 def _ledger_for(lease: bytes) -> int:
@@ -106,19 +128,28 @@ def _ledger_for(lease: bytes) -> int:
 
 
 def _counts(ledger: ObjectView) -> tuple[int, int]:
-    """The number of the last revocation, and of the last that is forgotten with its door."""
+    """Return the numbers of the last revocation and of the last that has expired."""
     row = ledger.get(LEDGER_ROW) or b""
     return int.from_bytes(row[:_COUNT_BYTES], "big"), int.from_bytes(row[_COUNT_BYTES:], "big")
 
 
 def _holds(guard: bytes, ledger: ObjectView) -> bool:
-    known, no_door = int.from_bytes(guard[:_COUNT_BYTES], "big"), pack((_counts(ledger)[1], ()))
+    known, pages = int.from_bytes(guard[:_COUNT_BYTES], "big"), list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
-        for door in _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES]):
-            forgotten, revoked = msgpack.unpackb(ledger.get(LEDGER_ROW + door) or no_door)
-            if forgotten > known or guard[at : at + NAME_BYTES] in [entry[0] for entry in revoked]:
+        name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
+        for key, page in pages:
+            crowded_out, lowest, highest = _HEAD.unpack_from(page)
+            if _has(page, name) or (crowded_out > known and lowest <= doors.get(key[-1:], -1) <= highest):
                 return False
-    return True
+        for kind, door in doors.items():
+            row = ledger.get(LEDGER_ROW + (kind if kind == b"o" else kind + b"%d" % door))
+            if row is not None and (name in row or msgpack.unpackb(row)[0] > known):
+                return False
+    return _counts(ledger)[1] <= known
+
+
+def _has(page: bytes, name: bytes) -> bool:
+    return name in page and name in [entry[0] for entry in _ENTRY.iter_unpack(page[_HEAD.size :])]
 
 
 def _unless(body: MethodBody) -> MethodBody:

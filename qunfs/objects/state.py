@@ -13,7 +13,7 @@
 ``g``                     of the topology object: its generation
 NUL ``b``                 of a bell: the files about which its client was last asked
 NUL ``bn``                of a file that has claims and no name any more: its access, and when they last changed
-NUL ``br`` door           of a ledger: the last claims of its client that were revoked through a door; alone, counts
+NUL ``br`` page           of a ledger: the claims of its client that another has revoked lately; alone, counts
 NUL ``c`` name            a claim of a mount or an NFS server to locks
 NUL ``op``                of a directory: the numbers of its oldest receipt and of the next
 NUL ``oq`` number         of a directory: time and key of a receipt

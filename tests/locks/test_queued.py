@@ -12,13 +12,14 @@ from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import REGISTRY, revocations
 from qunfs.objects.contents import COMMIT, PUSH
-from qunfs.objects.ids import ROOT
-from qunfs.objects.lock_names import ledger_of
-from qunfs.objects.locks import HEAR, UNDER
+from qunfs.objects.ids import ROOT, type_of
+from qunfs.objects.lock_names import badge_of, bell_of, ledger_of
+from qunfs.objects.locks import HEAR, REVOKE, UNDER
 from qunfs.objects.revocations import UNLESS, guard_of
 from qunfs.objects.state import ACCESS, LEDGER_ROW
-from qunfs.protocol.model.lease import new_lease
-from qunfs.protocol.model.operation import Context, Credentials
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.lease import LEASE_TYPE, new_lease
+from qunfs.protocol.model.operation import Call, Context, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.contents.conftest import ALICE, BOB
@@ -120,12 +121,19 @@ def claim_of(number, uid=1000, mode=0o600):
     return number.to_bytes(24, "big") + ACCESS.pack(uid, uid, mode)
 
 
-def note(ledger, claim, now=0):
-    revocations.note_revocation(ledger, claim[:24], claim[24:], Context((), None, Credentials(0, 0), now))
+def note(ledger, claim, now=0, client=2, who=None):
+    """The file's owner revokes, unless another user is given."""
+    who = who or Credentials(*ACCESS.unpack(claim[24:])[:2])
+    return revocations.note_revocation(ledger, claim[:24], claim[24:], Context((), None, who, now, badge_of(client)))
 
 
-def names_in(ledger):
-    return sum(len(msgpack.unpackb(row)[1]) for key, row in ledger.scan(LEDGER_ROW) if key != LEDGER_ROW)
+def holds(ledger, claim, known=0):
+    return revocations._holds(guard_of(known, [claim]), ledger)
+
+
+def pages_of(ledger):
+    """Return how many names each page has."""
+    return [(len(row) - 16) // 40 for key, row in ledger.scan(LEDGER_ROW) if key != LEDGER_ROW]
 
 
 @pytest.fixture
@@ -136,36 +144,81 @@ def ledger(monkeypatch):
 
 @pytest.mark.parametrize("doors", [1, 3, 50])
 def test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass(ledger, doors):
-    claims = [claim_of(number, 1 + number % doors) for number in range(100)]
+    claims = [claim_of(number, 1 + (25 + 7 * number) % doors) for number in range(1, 101)]
     for count, claim in enumerate(claims, 1):
-        note(ledger, claim)
-        assert not any(revocations._holds(guard_of(known, [claims[known]]), ledger) for known in range(count))
-    assert names_in(ledger) == 8
-    assert len(list(ledger.scan(LEDGER_ROW))) == 1 + min(doors, 8)
-    assert revocations._holds(guard_of(100, [claim_of(100, 1)]), ledger)
+        assert note(ledger, claim)
+        assert not any(holds(ledger, claims[known], known) for known in range(count))
+    assert pages_of(ledger) == [8]
+    assert holds(ledger, claim_of(101, 1), 92)
 
 
-def test_a_flood_through_one_door_takes_nothing_from_another(ledger):
-    note(ledger, claim_of(0))
-    for number in range(1, 50):
-        note(ledger, claim_of(number, 666))
-    assert revocations._holds(guard_of(0, [claim_of(50)]), ledger)
+@pytest.mark.parametrize("doors", [1, 50])
+def test_a_flood_takes_nothing_from_doors_that_its_client_cannot_open(ledger, doors):
+    for number, uid in enumerate((10, 9000), 1):
+        note(ledger, claim_of(number, uid), client=3)
+    for number in range(100, 200):
+        note(ledger, claim_of(number, 5000 + number % doors))
+        note(ledger, claim_of(100 + number, 6000, 0o660), who=Credentials(5000, 6000))
+    uids = (10, 1000, 4999, 5050, 6000, 9000)
+    assert all(holds(ledger, claim_of(3, uid)) for uid in uids)
+    assert holds(ledger, claim_of(3, 1000, 0o666))
+    assert not holds(ledger, claim_of(3, 6000, 0o660))
 
 
-def test_a_ledger_forgets_old_names_and_doors(ledger):
-    for number, now in enumerate((0, 1, 1 + revocations.KEPT_NS)):
-        note(ledger, claim_of(number, 1 + number), now)
-    assert (names_in(ledger), len(list(ledger.scan(LEDGER_ROW)))) == (2, 3)
-    assert not revocations._holds(guard_of(0, [claim_of(0, 1)]), ledger)
-    assert revocations._holds(guard_of(1, [claim_of(3, 1)]), ledger)
+def test_a_file_that_was_opened_up_gives_no_door_to_its_owner_s_other_files(ledger):
+    noted = [note(ledger, claim_of(number), who=STRANGER) for number in range(1, 11)]
+    assert noted == [True] * 8 + [False] * 2
+    assert [holds(ledger, claim_of(number)) for number in range(1, 11)] == [not one for one in noted]
+    assert note(ledger, claim_of(9))
+    assert note(ledger, claim_of(10), 1 + revocations.KEPT_NS, who=STRANGER)
 
 
-def test_a_ledger_without_times_goes_on(ledger):
-    ledger.put(LEDGER_ROW, (1).to_bytes(8, "big"))
-    ledger.put(LEDGER_ROW + b"u1000", pack((0, [(claim_of(0)[:24], 1)])))
-    for number in (1, 2):
-        assert [revocations._holds(guard_of(0, [claim_of(one)]), ledger) for one in (0, 9)] == [False, True]
+def test_a_claim_stays_if_its_revocation_cannot_be_noted(stage, holder, monkeypatch):
+    monkeypatch.setattr(revocations, "REVOKED_MAX", 0)
+    assert stage.other.do(chmod(LOCKED, 0o600)).ok
+    claim = claim_by(holder)
+    assert stage.other.do(chmod(LOCKED, 0o666)).ok
+    objects = ((LOCKED, type_of(LOCKED)), (bell_of(1), LEASE_TYPE), (ledger_of(1), LEASE_TYPE))
+    call = Call(REVOKE, objects, pack((claim.name, 0)), STRANGER, LOCKED, lease=badge_of(2))
+    status, _, _, rows = msgpack.unpackb(stage.other.end(stage.other.begin(call)).result)
+    assert (status, len(rows)) == (nfsstat3.NFS3ERR_ACCES, 1)
+
+
+def test_a_revocation_must_say_whose_it_is():
+    views = {obj: Overlay(NO_ROWS, b"", {}) for obj in (LOCKED, bell_of(0), ledger_of(0))}
+    with pytest.raises(ValueError, match="who revokes"):
+        REGISTRY.find(REVOKE, 1).body(views, Context(tuple(views), (bytes(24), 0), USER, 0))
+
+
+def test_a_ledger_forgets_old_names_and_pages(ledger):
+    for number, (client, now) in enumerate(((2, 0), (3, 0), (3, 1), (4, 1 + revocations.KEPT_NS)), 1):
+        note(ledger, claim_of(number), now, client)
+    assert pages_of(ledger) == [1, 1]
+    assert not any(holds(ledger, claim_of(number), number - 1) for number in range(1, 5))
+    assert holds(ledger, claim_of(5), 2)
+
+
+@pytest.mark.parametrize("door", [b"u1000", b"g1000", b"o"])
+def test_the_ledger_of_an_earlier_release_counts_until_it_is_old(ledger, door):
+    revoked, other = claim_of(2, mode=0o666), claim_of(9, mode=0o666)
+    ledger.put(LEDGER_ROW, (2).to_bytes(8, "big"))
+    ledger.put(LEDGER_ROW + door, pack((1, [(revoked[:24], 2)])))
+    for number in (3, 4):
+        assert [holds(ledger, revoked, 1), holds(ledger, other, 0), holds(ledger, other, 1)] == [False, False, True]
         note(ledger, claim_of(number), 2 * revocations.KEPT_NS)
+    note(ledger, claim_of(5), 4 * revocations.KEPT_NS)
+    assert pages_of(ledger) == [1]
+    assert not holds(ledger, revoked, 1)
+
+
+def test_only_its_client_hears_a_bell(stage, holder):
+    def hear(actor, lease):
+        return actor.end(actor.begin(Call(HEAR, ((bell_of(1), LEASE_TYPE),), pack(0), USER, lease=lease)))
+
+    take_away(stage, claim_by(holder))
+    assert msgpack.unpackb(hear(holder, badge_of(1)).result[0].value)[2] == [LOCKED]
+    for lease in (b"", badge_of(1), badge_of(2)):
+        assert isinstance(hear(stage.other, lease).error, OperationRefused)
 
 
 def test_a_guard_names_only_the_ledger_of_its_own_client():

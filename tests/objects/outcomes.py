@@ -100,10 +100,10 @@ class Tree:
         views = self.state.views(order)
         packed = msgpack.packb(argument)
         if found.kind is MethodClass.QUERY:
-            execution = run_query(found, Operation(order, kinds, method, 1, packed, cred), views)
+            execution = run_query(found, Operation(order, kinds, method, 1, packed, cred, lease=_lease(0)), views)
         else:
             now = START_NS + self.sequence
-            has_lease = method.startswith(("lease.", UNLESS)) or method.endswith(PUBLISH)
+            has_lease = method.startswith(("lease.", UNLESS)) or method.endswith((PUBLISH, "lock.revoke"))
             lease = _lease(self.serial + (method == "lease.open")) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(

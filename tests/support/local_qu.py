@@ -202,7 +202,9 @@ class LocalQu:
 
     def _operation(self, call: Call) -> Operation:
         objects, types = zip(*sorted(call.objects), strict=True)
-        operation = Operation(objects, types, call.method, call.version, call.argument, call.credentials)
+        operation = Operation(
+            objects, types, call.method, call.version, call.argument, call.credentials, lease=call.lease
+        )
         if call.home:
             operation = Operation(
                 objects,

@@ -58,7 +58,8 @@ def _item(context: ClientContext, call: Call) -> Item:
     if method is None:
         raise LocalError(f"no method {call.method} version {call.version}")
     ids, types = ids_and_types(call)
-    return Item(call, method, Operation(ids, types, call.method, call.version, call.argument, call.credentials))
+    operation = Operation(ids, types, call.method, call.version, call.argument, call.credentials, lease=call.lease)
+    return Item(call, method, operation)
 
 
 def _fetch(context: ClientContext, items: list[Item]) -> Running:

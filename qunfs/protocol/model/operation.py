@@ -523,7 +523,7 @@ class Call:
     time: int = 0
     """For updates: when it has happened, in ns of the wall clock; 0, or long ago: now."""
     lease: bytes = b""
-    """For updates: the caller's lease.  New objects are delegated to it, and the answer comes with a report."""
+    """The caller's lease tells a method who calls.  An update delegates new objects to it, and brings a report."""
     members: tuple[Operation, ...] = ()
     """For groups: what the argument holds."""
     session: bytes = NO_SESSION

@@ -24,7 +24,14 @@ from qunfs.protocol.model.operation import (
     Registry,
     parse_operation_untrusted,
 )
-from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal
+from qunfs.protocol.replica.admission import (
+    ANY_OBJECT,
+    Patience,
+    RepairRate,
+    Rights,
+    credentials_refusal,
+    lease_refusal,
+)
 from qunfs.protocol.replica.execution import run_query, with_removed
 from qunfs.protocol.store.interface import StoreView
 
@@ -98,6 +105,7 @@ class Reader:
             or (operation.objects != objects and not set(objects) < set(operation.objects))
             or rights is None
             or credentials_refusal(rights, operation) is not None
+            or lease_refusal(client, operation) is not None
         ):
             parts.add(Code.BAD_ARGUMENT, _split(named) if named else heads, b"", shown)
             return

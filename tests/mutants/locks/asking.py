@@ -5,6 +5,8 @@ from qunfs.locks.keeper import Keeper
 from qunfs.locks.locker import Locker
 from qunfs.objects import locks
 from qunfs.protocol.model import lease
+from qunfs.protocol.replica import admission
+from qunfs.protocol.replica.queries import Reader
 from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -22,6 +24,21 @@ def questions_do_not_ring() -> None:
 def bells_take_any_type() -> None:
     """Any client keeps any other from locking."""
     returns(lease.is_bell, False)
+
+
+PRIVATE = "tests/locks/test_queued.py::test_only_its_client_hears_a_bell"
+
+
+@mutant("1: only its client hears a bell", WHERE, PRIVATE)
+def anybody_hears_a_bell() -> None:
+    """A client learns the ids of files in private directories."""
+    wrap(locks.bell_of, lambda real, _: real(1), inside=locks.hear)
+
+
+@mutant("1: a query's lease is its client's", WHERE, PRIVATE)
+def queries_show_any_lease() -> None:
+    """A client learns those ids by showing another's badge."""
+    returns(admission.lease_refusal, None, inside=Reader._answer_item)
 
 
 @mutant("2: only an answer refuses", WHERE, f"{RULES}::test_a_claim_without_a_lock_refuses_nobody")

@@ -12,6 +12,7 @@ from qunfs.locks.locker import Locker
 from qunfs.locks.reliance import Reliance
 from qunfs.locks.surroundings import Moment
 from qunfs.objects import locks, revocations
+from qunfs.objects.lock_names import badge_of
 from qunfs.protocol.client.group import Group
 from qunfs.protocol.model.operation import Context
 from qunfs.vfs.files import Files
@@ -176,32 +177,74 @@ def ledgers_forget_in_silence() -> None:
 )
 def ledgers_have_one_door() -> None:
     """Whoever may open one file has updates refused that were queued under any."""
-    returns(revocations._doors, [b"o"])
+    returns(revocations._doors, {b"o": 0})
 
 
 BOUNDED = f"{QUEUED}::test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass"
+FLOOD = f"{QUEUED}::test_a_flood_takes_nothing_from_doors_that_its_client_cannot_open"
+OLD = f"{QUEUED}::test_a_ledger_forgets_old_names_and_pages"
 
 
 @mutant("5: a ledger is bounded", WHERE, BOUNDED)
 def ledgers_grow() -> None:
-    """A client makes its ledger as long as it likes."""
-    revocations.range = lambda *bounds: range(*bounds) if len(bounds) > 1 else ()
+    """A client makes a ledger as long as it likes."""
+
+    def roomy(real: Callable[..., Any], *arguments: object) -> Any:
+        revocations.REVOKED_MAX = 1 << 30
+        return real(*arguments)
+
+    wrap(revocations.note_revocation, roomy)
 
 
-@mutant("5: it knows of doors that it has dropped", WHERE, BOUNDED)
-def ledgers_drop_doors_in_silence() -> None:
+@mutant("5: a page knows all its doors", WHERE, BOUNDED)
+def pages_know_only_their_last_door() -> None:
     """A journal is sent over the next holder's work."""
+    revocations.min = lambda _, door: door
+
+
+@mutant("5: each client has its pages", WHERE, FLOOD)
+def clients_share_pages() -> None:
+    """A client with many users has updates refused under files that it may not open."""
+    revocations.holder_of = lambda _: 2
+
+
+@mutant("5: and must name itself", WHERE, f"{QUEUED}::test_a_revocation_must_say_whose_it_is")
+def revokers_may_be_nameless() -> None:
+    """Any client writes on the pages of client 0."""
+
+    def named(real: Callable[..., Any], views: object, context: Context) -> Any:
+        lease = context.lease or badge_of(0)
+        return real(views, Context(context.objects, context.argument, context.credentials, context.client_time, lease))
+
+    wrap(locks.revoke, named)
+
+
+@mutant(
+    "5: a later chmod gives no door",
+    WHERE,
+    f"{QUEUED}::test_a_file_that_was_opened_up_gives_no_door_to_its_owner_s_other_files",
+)
+def strangers_count_as_owners() -> None:
+    """One file that was opened up lets a stranger have updates refused under all files of its owner."""
+    wrap(revocations.door_of, lambda real, access, who: real(access, who) or b"u", inside=revocations.note_revocation)
+
+
+@mutant("5: every revocation is noted", WHERE, f"{QUEUED}::test_a_claim_stays_if_its_revocation_cannot_be_noted")
+def full_pages_let_revocations_pass() -> None:
+    """A journal is sent over the next holder's work."""
+    wrap(revocations.note_revocation, lambda real, *arguments: real(*arguments) or True)
+
+
+@mutant("5: a ledger knows what has expired", WHERE, OLD)
+def names_expire_in_silence() -> None:
+    """An old journal is sent over the next holder's work."""
     wrap(revocations._counts, lambda real, ledger: (real(ledger)[0], 0))
 
 
-@mutant("5: names expire", WHERE, f"{QUEUED}::test_a_ledger_forgets_old_names_and_doors")
+@mutant("5: names expire", WHERE, OLD)
 def ledgers_keep_old_names() -> None:
     """A ledger that was full once stays so."""
-
-    def timeless(real: Callable[..., Any], ledger: object, name: bytes, access: bytes, context: Context) -> None:
-        real(ledger, name, access, Context(context.objects, context.argument, context.credentials, 0))
-
-    wrap(revocations.note_revocation, timeless)
+    returns(revocations._expire, 0)
 
 
 @mutant("5: a client has one ledger", WHERE, f"{QUEUED}::test_a_guard_names_only_the_ledger_of_its_own_client")
