@@ -1,4 +1,4 @@
-"""Removed objects that replicas cannot bury by themselves.
+"""This module ends the removed objects that replicas cannot bury by themselves.
 
 What an earlier release has removed has no final version.  And if a replica that took part in a removal is down, another
 has to hear of that removal first.  A nameless file waits for its last claim, whose holder may be dead.
@@ -13,7 +13,7 @@ import trio
 
 from qunfs.locks.claims import Claims, View
 from qunfs.nfs.calls import parse_answer, query_call
-from qunfs.objects.ids import is_file, type_of
+from qunfs.objects.ids import type_of
 from qunfs.objects.revocations import KEPT_NS
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
@@ -23,11 +23,11 @@ from qunfs.scan.walk import SUPERUSER, replies
 
 _READ_TOGETHER: Final = 1024
 _AT_ONCE: Final = 16
-"""Updates under way together."""
+"""So many updates are under way together."""
 
 
-async def end_removed(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """See to all such objects; how many got a final version."""
+async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progress: Callable[[str], None]) -> int:
+    """See to all such objects, and return how many got a final version."""
     absent = listing.absent
     ended = 0
     at_once = trio.CapacityLimiter(_AT_ONCE)
@@ -36,7 +36,7 @@ async def end_removed(core: QueryUpdate, listing: Listing, on_progress: Callable
         nonlocal ended
         call = Call("fsck.end", ((obj, type_of(obj)),), NO_ARGUMENT, SUPERUSER, home=obj, everyone=True)
         async with at_once:
-            with suppress(OperationRefused, OutcomeUnknown):  # somebody else has been quicker
+            with suppress(OperationRefused, OutcomeUnknown):  # Somebody else has been quicker.
                 is_ended = parse_answer(await core.update(call)).ok
                 ended += is_ended
 
@@ -48,19 +48,19 @@ async def end_removed(core: QueryUpdate, listing: Listing, on_progress: Callable
                 if reply is not None and reply.ok and reply.result:
                     nursery.start_soon(end, obj)
         on_progress(f"{start + len(some)} of {len(absent)} removed objects looked at")
-    await end_nameless(core, absent)
+    await end_nameless(core, client, absent)
     await refresh(core, listing.missed, lambda done, of: on_progress(f"telling replicas of removals: {done} of {of}"))
     return ended
 
 
-async def end_nameless(core: QueryUpdate, absent: Sequence[int]) -> None:
-    """Ask the claims on removed files, and revoke those that have been silent for longer than a journal waits.
+async def end_nameless(core: QueryUpdate, client: int, absent: Sequence[int]) -> None:
+    """Ask the claims on removed objects, and revoke those that have been silent for longer than a journal waits.
 
     Nobody wants these locks, so an earlier revocation would only drop what a stopped mount has queued under them.
     """
-    claims, files = Claims(core, 0), [obj for obj in absent if is_file(obj)]
-    for start in range(0, len(files), _READ_TOGETHER):
-        for obj, view in await _views(claims, files[start : start + _READ_TOGETHER]):
+    claims = Claims(core, client)
+    for start in range(0, len(absent), _READ_TOGETHER):
+        for obj, view in await _views(claims, absent[start : start + _READ_TOGETHER]):
             for claim in view.claims:
                 with suppress(OperationRefused, OutcomeUnknown):  # The next run tries again.
                     if claim.answered == claim.asked:
@@ -70,7 +70,7 @@ async def end_nameless(core: QueryUpdate, absent: Sequence[int]) -> None:
 
 
 async def _views(claims: Claims, files: Sequence[int]) -> list[tuple[int, View]]:
-    """Those that have a name are left out, and so is what is no file although its id says so."""
+    """Return the nameless objects with their claims.  An id of the wrong type fails its batch, which is then halved."""
     try:
         views = await claims.look_at(files, SUPERUSER)
     except WrongType:

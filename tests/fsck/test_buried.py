@@ -9,14 +9,15 @@ from qunfs.fsck.ending import end_removed
 from qunfs.fsck.findings import Kind
 from qunfs.locks.claims import Claim, Claims
 from qunfs.locks.ranges import EVERYTHING
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.calls import query_call
+from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects import invocation
 from qunfs.objects.ids import ROOT
 from qunfs.objects.revocations import KEPT_NS
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.scan.census import list_namespace
-from qunfs.scan.walk import SUPERUSER
+from qunfs.scan.walk import SUPERUSER, replies
 from tests.fsck import yard as yards
 
 
@@ -45,7 +46,9 @@ def tombstones(yard, obj: int) -> int:
 
 
 async def end(yard) -> int:
-    return await end_removed(yard, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None)
+    return await end_removed(
+        yard, yards.KEEPER, await list_namespace(yard, yard.quorums, lambda _: None), lambda _: None
+    )
 
 
 @pytest.mark.pure
@@ -79,6 +82,23 @@ async def test_a_nameless_file_is_removed_for_all_tools_and_buried_after_its_las
     assert tombstones(yard, obj) == 0
     yard.fill_disks()
     assert not (await Claims(yard, yards.KEEPER).publish(obj, CLAIM._replace(held=()), SUPERUSER)).status
+    bury(yard)
+    assert tombstones(yard, obj) >= 5
+
+
+async def test_a_nameless_file_counts_as_removed(yard):
+    live, obj = await yard.create(b"live"), await nameless(yard)
+    said = await replies(yard, [query_call(SUPERUSER, "attr.removed", one) for one in (live, obj, obj + 6)])
+    assert [reply.result for reply in said] == [False, True, False]
+
+
+async def test_a_dead_claim_does_not_keep_a_removed_directory(yard, monkeypatch):
+    obj = (await yard.service.mkdir(SUPERUSER, ROOT, b"d", sattr3())).obj
+    assert not (await Claims(yard, yards.KEEPER).publish(obj, CLAIM, SUPERUSER, is_new=True)).status
+    assert (await yard.service.rmdir(SUPERUSER, ROOT, b"d")).status is nfsstat3.NFS3_OK
+    monkeypatch.setattr(ending, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns + 2 * KEPT_NS))
+    for _ in range(2):
+        await end(yard)
     bury(yard)
     assert tombstones(yard, obj) >= 5
 

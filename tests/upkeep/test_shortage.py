@@ -65,6 +65,20 @@ def test_a_shortage_makes_gc_due_and_only_full_disks_cut_its_grace(house, monkey
     assert [call.args[1] // 10**9 for call in runs.call_args_list] == graces_s
 
 
+@pytest.mark.parametrize(("periods", "looks"), [(0, False), (1, True)])
+def test_hurried_runs_look_for_nameless_files_once_in_a_period(house, monkeypatch, periods, looks):
+    house.do(User.create, b"first")
+    began = int(time.time()) - 60
+    every_s = house.cluster.times.gc_every_s
+    monkeypatch.setattr(upkeep_run, "time", Mock(time=lambda: (began // every_s + periods) * every_s))
+    monkeypatch.setattr(upkeep_run, "ask_for_shortage", AsyncMock(return_value=Shortage(quota=True)))
+    monkeypatch.setattr(upkeep_run, "end_nameless", ends := AsyncMock())
+    monkeypatch.setattr(records, "_RACE_S", 0.0)
+    record_of(house.cluster, put=Record(began))
+    assert upkeep_run.look(house.cluster, "client-1", "gc").has_run
+    assert ends.called == looks
+
+
 @pytest.mark.parametrize("disks", [False, True])
 def test_upkeep_warns_when_it_has_deleted_before_the_grace(house, monkeypatch, disks):
     house.do(User.create, b"first")

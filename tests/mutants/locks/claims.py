@@ -2,10 +2,13 @@
 
 from unittest.mock import ANY
 
+from qunfs.daemons import upkeep_run
 from qunfs.fsck import ending
 from qunfs.locks.keeper import Keeper
-from qunfs.objects import checking, locks, nameless
+from qunfs.objects import attributes, checking, locks, nameless
+from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
+from qunfs.upkeep.schedule import Record
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.locking import FileLocks
 from tests.mutants.mutant import mutant
@@ -166,6 +169,31 @@ def silent_claims_are_ended_at_once() -> None:
 def compacting_ends_nameless_files() -> None:
     """A holder that lives loses its lock."""
     returns(nameless.last_of, (b"", 0), inside=checking.may_end)
+
+
+@mutant(
+    "8: also on directories", WHERE, "tests/fsck/test_buried.py::test_a_dead_claim_does_not_keep_a_removed_directory"
+)
+def claims_keep_directories() -> None:
+    """A client keeps removed directories from being buried."""
+    wrap(ending.end_nameless, lambda real, core, client, absent: real(core, client, list(filter(is_file, absent))))
+
+
+@mutant(
+    "8: once in a period",
+    WHERE,
+    "tests/upkeep/test_shortage.py::test_hurried_runs_look_for_nameless_files_once_in_a_period",
+    quick=False,
+)
+def every_collection_looks_for_claims() -> None:
+    """While space is short, each removed file is queried again and again."""
+    wrap(upkeep_run._collect, lambda real, *arguments: real(*arguments[:-1], Record(0)))
+
+
+@mutant("6: a nameless file is removed", WHERE, "tests/fsck/test_buried.py::test_a_nameless_file_counts_as_removed")
+def nameless_files_are_not_removed() -> None:
+    """A dead holder's claim keeps a file's local contents on the disk."""
+    attributes.NAMELESS_ROW = b"\x00none"
 
 
 FINAL = f"{REMOVED}::test_only_its_remover_locks_a_file_that_was_removed_without_claims"
