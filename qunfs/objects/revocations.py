@@ -58,9 +58,7 @@ def door_of(access: bytes, who: Credentials) -> bytes:
 
 def _doors(access: bytes) -> dict[bytes, int]:
     uid, gid, mode = ACCESS.unpack(access)
-    return {
-        kind: n for kind, n, bits in ((b"u", uid, _OPENS), (b"g", gid, mode >> 3), (b"o", 0, mode)) if bits & _OPENS
-    }
+    return {b"u": uid} | {kind: n for kind, n, bits in ((b"g", gid, mode >> 3), (b"o", 0, mode)) if bits & _OPENS}
 
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
@@ -88,18 +86,14 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
 
 
 def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> bool:
-    """Note that the caller revokes a claim, and return whether there was room.
-
-    A file may have been opened up after the claim was made.  Then no door of the claim is the caller's, so the name
-    goes on a fourth page, which crowds nothing out.
-    """
+    """Note that the caller revokes a claim, and return whether there was room."""
     count, expired = _counts(ledger)
     expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
     (crowded_out, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
-        if not kind:
+        if not kind:  # The file was opened up after the claim, so the caller has no door and may crowd nothing out.
             return False
         crowded_out, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
     head = _HEAD.pack(crowded_out, min(lowest, door), max(highest, door))
@@ -139,17 +133,13 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
         name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
         for key, page in pages:
             crowded_out, lowest, highest = _HEAD.unpack_from(page)
-            if _has(page, name) or (crowded_out > known and lowest <= doors.get(key[-1:], -1) <= highest):
+            if name in page or (crowded_out > known and lowest <= doors.get(key[-1:], -1) <= highest):
                 return False
         for kind, door in doors.items():
             row = ledger.get(LEDGER_ROW + (kind if kind == b"o" else kind + b"%d" % door))
             if row is not None and (name in row or msgpack.unpackb(row)[0] > known):
                 return False
     return _counts(ledger)[1] <= known
-
-
-def _has(page: bytes, name: bytes) -> bool:
-    return name in page and name in [entry[0] for entry in _ENTRY.iter_unpack(page[_HEAD.size :])]
 
 
 def _unless(body: MethodBody) -> MethodBody:

@@ -15,6 +15,7 @@ from qunfs.protocol.model.history import (
     LogicalTimestamp,
     unpack_timestamp,
 )
+from qunfs.protocol.model.lease import belongs_to
 from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
 from qunfs.protocol.model.operation import (
     NO_ARGUMENT,
@@ -24,14 +25,7 @@ from qunfs.protocol.model.operation import (
     Registry,
     parse_operation_untrusted,
 )
-from qunfs.protocol.replica.admission import (
-    ANY_OBJECT,
-    Patience,
-    RepairRate,
-    Rights,
-    credentials_refusal,
-    lease_refusal,
-)
+from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal
 from qunfs.protocol.replica.execution import run_query, with_removed
 from qunfs.protocol.store.interface import StoreView
 
@@ -105,7 +99,7 @@ class Reader:
             or (operation.objects != objects and not set(objects) < set(operation.objects))
             or rights is None
             or credentials_refusal(rights, operation) is not None
-            or lease_refusal(client, operation) is not None
+            or (operation.lease and not belongs_to(operation.lease, client))
         ):
             parts.add(Code.BAD_ARGUMENT, _split(named) if named else heads, b"", shown)
             return

@@ -5,7 +5,6 @@ from qunfs.locks.keeper import Keeper
 from qunfs.locks.locker import Locker
 from qunfs.objects import locks
 from qunfs.protocol.model import lease
-from qunfs.protocol.replica import admission
 from qunfs.protocol.replica.queries import Reader
 from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
@@ -38,7 +37,7 @@ def anybody_hears_a_bell() -> None:
 @mutant("1: a query's lease is its client's", WHERE, PRIVATE)
 def queries_show_any_lease() -> None:
     """A client learns those ids by showing another's badge."""
-    returns(admission.lease_refusal, None, inside=Reader._answer_item)
+    returns(lease.belongs_to, True, inside=Reader._answer_item)
 
 
 @mutant("2: only an answer refuses", WHERE, f"{RULES}::test_a_claim_without_a_lock_refuses_nobody")

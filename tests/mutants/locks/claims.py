@@ -193,7 +193,7 @@ def every_collection_looks_for_claims() -> None:
 @mutant("6: a nameless file is removed", WHERE, "tests/fsck/test_buried.py::test_a_nameless_file_counts_as_removed")
 def nameless_files_are_not_removed() -> None:
     """A dead holder's claim keeps a file's local contents on the disk."""
-    attributes.NAMELESS_ROW = b"\x00none"
+    returns(nameless.last_of, (b"", 0), inside=attributes.removed)
 
 
 FINAL = f"{REMOVED}::test_only_its_remover_locks_a_file_that_was_removed_without_claims"
