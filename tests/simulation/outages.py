@@ -196,6 +196,8 @@ class OutagesWorld(FilesWorld):
             self.seen["two mounts away"] += len(self._absent) > 1
             while self._absent and not stays_away:
                 self._come_back(self._absent.pop(self.chance.randrange(len(self._absent))), near)
+        if self._wrong is not None and self.oracles.malevolent and self.chance.random() < 0.5:
+            self._lose_an_answer(self.clients[-1], self.clients[0])
         self._conclude()
         self._sum_up()
 
@@ -217,6 +219,21 @@ class OutagesWorld(FilesWorld):
         self._set_wrong_clock(0.8)
         self._sweep(self._sextons if away_s > HOUR_S else [])
         return near
+
+    def _lose_an_answer(self, mount: Mount, other: Mount) -> None:
+        """A liar and a fast clock agree only about what was removed a moment ago, which few episodes bring about."""
+        chance = self.chance
+        self._set_wrong_clock(0.0)
+        near = self._prepare(mount)
+        self._do(mount, self._draw(mount, chance.choice(("chmod", "append", "rename", "replace")), near))
+        self._disturb(mount, "deaf")
+        self._pass(0.02)
+        mount.cut_off()
+        other.folder.places = self.oracles.places()
+        self._work_on(other, near, ("remove",) * 4, DONE_WITHIN_S)
+        self._be_away(chance.choice(AWAY_S[:3]), chance.random() < 0.8)
+        self._set_wrong_clock(1.0)
+        self._come_back(mount, near)
 
     def _prepare(self, mount: Mount) -> list[int]:
         """Give a mount a directory with files, which are delegated to it if it writes back; that directory."""
