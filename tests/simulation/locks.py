@@ -206,15 +206,17 @@ class LocksWorld(FilesWorld):
         self._await_grant(lock)
         self._pass(chance.choice((0.0, 0.002, 0.5)))
         others = [other for other in self.sites if other is not site]
-        if is_early := chance.random() < 0.4:
+        if is_early := chance.random() < 0.4 or trouble == "outage":  # An outage matters if a question is open.
             chance.choice(others).run(self._lock(lock), "wait", 0.01)
-            self._pass(chance.choice((0.01, 0.5, 5.5)))
+            self._pass(chance.choice((0.05, 0.1) if trouble == "outage" else (0.01, 0.5, 5.5)))
         self.trace(f"trouble of {site.address} for {seconds} s: {trouble}")
         for attempt in self.journal.held() if self.writes_back else ():
             attempt.site.begin(partial(attempt.site.jot, attempt))
         site = self._strike(site, trouble, seconds)
         if self.writes_back and trouble == "restart":  # its journal comes late
             self._strike(site, "cut", seconds)
+        elif trouble == "restart":  # The next run meets the claim of the last.
+            site.run(self._lock(lock), "wait", 0.01)
         for _ in range(chance.choice((1, 2)) - is_early):
             chance.choice(others).run(self._lock(lock), chance.choice(HOWS[:5]), chance.choice((0.01, 0.01, 8.0)))
         self._pass(seconds - 0.5)
