@@ -128,7 +128,7 @@ class LocksWorld(FilesWorld):
             if step == removal:
                 self._remove_lock_file()
             if step in troubled:
-                self._trouble(self.chance.choice(TROUBLES))
+                self._trouble(self.chance.choice(("outage",) if self.plan.seed % 12 == 7 else TROUBLES))
             else:
                 self._step()
         if self.plan.seed % 9 == 0:

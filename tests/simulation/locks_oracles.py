@@ -165,6 +165,8 @@ class LocksJournal:
         """It counts once the replicas have the waiter's wish, and the holder has heard of company."""
         if by.site.grace_until >= waiter.began:
             return
+        if waiter.site is by.site and by.began <= waiter.began:  # Its locker's turn went to one that came first.
+            waiter.overtakings = 0
         claims = self.claims[by.lock.obj]
         wishes = [span for name, row in claims.items() if self.owners.get(name) is waiter.site for span in row[5]]
         if waiter.site is not by.site and waiter.units <= by.units & units(*wishes) and claims[by.claim][2]:

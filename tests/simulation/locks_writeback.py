@@ -10,7 +10,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.lock_names import ledger_of
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.protocol.model.lease import LEASE_TYPE, new_lease, object_of
+from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains, new_lease, object_of
 from tests.simulation.locks_clients import ALICE, Site
 from tests.simulation.locks_oracles import Attempt, LocksJournal
 from tests.simulation.memory_journal import MemoryJournal
@@ -32,7 +32,9 @@ class QueueingSite(Site):
         super().__init__(world, index, incarnation, place)
         self.diary, self.folder, backlog = diary, folder, Backlog(folder, folder.records)
         world.seen["updates replayed"] += len(backlog.entries)
-        world.meet([(object_of(new_lease(index, place, 0)), LEASE_TYPE), (ledger_of(index), LEASE_TYPE)])
+        lease, n = new_lease(index, place, 0), world.quorums.n
+        homes = [home_of_chains(lease, beside, n) for beside in range(n)]
+        world.meet([(obj, LEASE_TYPE) for obj in (object_of(lease), ledger_of(index), *homes)])
         self.client.wall_ns = self.wall_ns()
         self.client.delegate(Mode.ASYNC, place, backlog, self.chance.randbytes(16), lambda _: None)
 

@@ -17,10 +17,7 @@ def _plan(seed: int, b: int = 1) -> Plan:
 
 @pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (3, 1), (2, 1), (5, 2), (1, 3)])
 def test_a_few_seeds(seed: int, b: int) -> None:
-    """In 0 a holder's disk is full, in 32 it is suspended, and in 39 cut off while it writes to another file.
-
-    In 3 it is killed with updates in its journal, and in 2 a lock file is removed.
-    """
+    """Between them these seeds suspend a holder, kill one that has a journal, and remove a lock file."""
     outcome = run(_plan(seed, b))
     assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
 
@@ -53,16 +50,16 @@ def _violation(name: str, likely: int, oracle: str) -> tuple[str, str] | None:
         ("wishes_are_always_granted", 12, "exclusion:"),
         ("suspends_do_not_count", 32, "exclusion:"),
         ("commits_name_no_claim", 9, "fencing:"),
-        ("changes_under_way_are_tried_again", 39, "fencing:"),
+        ("changes_under_way_are_tried_again", 3, "fencing:"),
         ("queued_updates_have_no_guard", 3, "fencing:"),
         ("claims_shrink_before_the_commit", 30, "stale:"),
-        ("failed_commits_cost_the_lock", 0, "loss:"),
-        ("outages_count_as_silence", 18, "loss:"),
+        ("failed_commits_cost_the_lock", 18, "loss:"),
+        ("outages_count_as_silence", 7, "loss:"),
         ("claims_refuse_by_themselves", 47, "refusal:"),
-        ("ranges_are_handed_on_within_a_locker", 1, "starvation:"),
-        ("silent_claims_stay", 5, "liveness:"),
+        ("ranges_are_handed_on_within_a_locker", 11, "starvation:"),
+        ("silent_claims_stay", 1, "liveness:"),
         ("claims_without_number", 36, "bounds:"),
-        ("anybody_claims_any_file", 50, "rights:"),
+        ("anybody_claims_any_file", 7, "rights:"),
     ],
 )
 def test_the_oracles_notice(name: str, seed: int, oracle: str) -> None:
