@@ -159,7 +159,7 @@ TIERS: Final = {
     "registers/test_processes.py": LONG,
     "registers/test_simulation.py::test_the_theorems_hold": FULL,
     "released/test_clusters.py": FULL,
-    "released/test_clusters.py::test_the_dump_loads_whole": LONG,
+    "released/test_clusters.py::test_the_locks_of_a_killed_mount_are_listed_and_then_free[7074c879-local]": LONG,
     "released/test_replicas.py::test_killed_while_it_opens_and_shrinks_it_opens_again": LONG,
     "released/test_replicas.py::test_what_it_had_shrinks_to_one_row_for_each_object": FULL,
     "simulation/test_burials.py::test_many_seeds_walk_every_path": LONG,

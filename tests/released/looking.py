@@ -16,8 +16,11 @@ FIELDS = ("ino", "mode", "nlink", "uid", "gid", "rdev", "size", "atime_ns", "mti
 EXPORT = "/ 127.0.0.1(rw,insecure,no_root_squash)"
 
 
-def tree(top, start="."):
-    """All that there is to know of each name at and below ``start``, in a mount that has read nothing yet."""
+def tree(top, start=".", twin=None):
+    """All that there is to know of each name at and below ``start``, in a mount that has read nothing yet.
+
+    The bytes of files are taken from below ``twin``, if that is given.
+    """
     found, names = {}, [start]
     for name in names:  # attributes first, since reading moves access times
         status = (top / name).lstat()
@@ -30,7 +33,7 @@ def tree(top, start="."):
         if stat.S_ISLNK(seen["mode"]):
             seen["target"] = os.readlink(path)
         if stat.S_ISREG(seen["mode"]):
-            seen["sha256"] = sha256(path.read_bytes()).hexdigest()
+            seen["sha256"] = sha256(((twin or top) / name).read_bytes()).hexdigest()
         if stat.S_ISREG(seen["mode"]) or stat.S_ISDIR(seen["mode"]):
             seen["xattrs"] = {key: os.getxattr(path, key).hex() for key in os.listxattr(path)}
     if start == ".":

@@ -1,6 +1,6 @@
 """Makes ``clusters-COMMIT.tar.xz``: two clusters as the program of a commit leaves them, and what it showed of them.
 
-    python -m tests.released.make_clusters 51d6617        # as root, with FUSE
+    python -m tests.released.make_clusters 7074c879       # as root, with FUSE
 
 For ``local`` and ``replicated`` contents each, the archive has a folder with
 
@@ -9,10 +9,16 @@ For ``local`` and ``replicated`` contents each, the archive has a folder with
     contents/     the first client's contents folder at that time, if contents are local
     seen.json     ``tree`` at that time, ``handles`` and ``registers``; ``unsent`` as the mount acknowledged it
 
-The local mount was killed, and then half of its replicas.  The other mount ended when its replicas had been killed.
+The local mount was killed with a chain in flight, which the replicas then ran, and half of those were killed too.  The
+other mount ended when its replicas had been killed.  In both clusters a mount of the second client was killed while it
+held locks, and with replicated contents had unsaved writes to ./abandoned/written.  That client's folder lists an NFS
+client, which an NFS server would try to call: run none on it.
+
+The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import random
@@ -23,12 +29,14 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
+import time
 import venv
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
 from tests.released.looking import behind, nfs_server, tree
-from tests.support.programs import eventually
+from tests.support.programs import eventually, stopped
 
 HERE = Path(__file__).parent
 BLOCK = 256 << 10
@@ -45,6 +53,20 @@ async def main(directory, variant, value):
         await registers.write("greeting", value.encode())
 
 trio.run(main, *sys.argv[1:])
+"""
+REQUIRE_UNSENT = """
+import pathlib, sys
+from qunfs.vfs.journal import JournalFile
+
+assert len(JournalFile(pathlib.Path(sys.argv[1])).backlog().entries) >= 9, "the mount has sent its updates"
+"""
+LIST_HOST = """
+import ipaddress, pathlib, sys
+from qunfs.nfsd.locks.monitor_list import MonitorList
+from qunfs.nfsd.locks.owners import Host, Quota
+
+hosts = {Host(ipaddress.ip_address("192.0.2.7"), b"ann\\xff")}
+MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).write(hosts)
 """
 
 
@@ -68,6 +90,21 @@ class Release:
     def __call__(self, *words):
         subprocess.run([*self.qunfs, *words], check=True, **self.how)
 
+    def run(self, program, *words):
+        subprocess.run([self.python, "-c", program, *words], check=True, **self.how)
+
+    @contextlib.contextmanager
+    def doomed(self, directory, point, *options):
+        """The process of a mount that sends only when it must, and is killed after the block."""
+        lingering = [self.python, "-m", "tests.fuse.lingering", "qunfs"]
+        with subprocess.Popen([*lingering, "mount", directory, point, "-f", *options], **self.how) as mount:
+            try:
+                eventually(point.is_mount)
+                yield mount
+            finally:
+                mount.kill()
+                subprocess.run(["fusermount3", "-uqz", point], check=False)
+
     @contextlib.contextmanager
     def mounted(self, directory, point):
         self("mount", directory, point)
@@ -79,7 +116,8 @@ class Release:
 
 def fill(top, kind):
     """Every type of object, and every attribute.  Whoever runs the tests may read all files, and change ./work."""
-    for name, mode in {"work": 0o777, "unsent": 0o777, "a": 0o2775, "a/b": 0o1777, "a/b/empty": 0o755}.items():
+    modes = {"work": 0o777, "unsent": 0o777, "abandoned": 0o777, "a": 0o2775, "a/b": 0o1777, "a/b/empty": 0o755}
+    for name, mode in modes.items():
         (top / name).mkdir()
         (top / name).chmod(mode)
     noise = random.Random(0).randbytes
@@ -94,10 +132,16 @@ def fill(top, kind):
         "work/blocks": 2 * block[:BLOCK] + noise(3000),  # equal blocks are stored once, which keeps the archive small
         "work/log": b"first\n",
         "work/needless": b"to be removed",
+        "abandoned/written": b"saved",
+        "abandoned/locked": b"",
     }
     for name, data in files.items():
         (top / name).write_bytes(data)
         (top / name).chmod(0o666)
+    for offset in (70_000, BLOCK + 9):  # Replicated contents keep such small writes as pieces above the tree.
+        with (top / "work/blocks").open("r+b") as file:
+            file.seek(offset)
+            file.write(noise(3000))
     with (top / "sparse").open("wb") as file:
         for index in (0, 2, 257 if kind == "replicated" else 4):  # behind 256 blocks a tree has a second level
             file.seek(index * BLOCK + 7)
@@ -139,15 +183,17 @@ def held_handles(call):
     return {one.hex(): behind(call, one) for one in (top, folder, file, call("lookup", top, b"link").handle)}
 
 
-def leave_unsent(here, journal):
-    """Changes of all kinds that only the journal has."""
-
+def await_gathering(here, journal):
     def gathers():
         (here / "probe").mkdir()
         (here / "probe").rmdir()
         return journal.exists()
 
     eventually(gathers)
+
+
+def leave_unsent(here):
+    """Changes of all kinds that only the journal has.  One of an extended attribute would send all before it."""
     here /= "delegated"
     here.mkdir()
     for name in ("grown", "replaced", "removed", "linked"):
@@ -165,36 +211,71 @@ def leave_unsent(here, journal):
     (here / "symlink").symlink_to("new")
     os.chown(here / "new", 12, 34)
     (here / "new").chmod(0o604)
-    os.setxattr(here / "new", "user.late", b"yes")
     os.utime(here / "new", ns=(5, 6))
 
 
+def pids_of(directory, servers):
+    return [int((directory / f"run/server-{server}.pid").read_text()) for server in servers]
+
+
 def kill_replicas(directory, servers):
-    for server in servers:
-        os.killpg(int((directory / f"run/server-{server}.pid").read_text()), signal.SIGKILL)
+    for pid in pids_of(directory, servers):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def abandon(release, directory, point, kind):
+    """Kill a mount that has written to an open file, and holds locks on a file with a name and on one without."""
+    here = point / "abandoned"
+    with release.doomed(directory, point, "--client", "client-2") as mount:
+        fds = [os.open(here / name, os.O_RDWR | os.O_CREAT) for name in ("locked", "nameless")]
+        for fd in fds:
+            fcntl.flock(fd, fcntl.LOCK_EX)
+        (here / "nameless").unlink()
+        if kind == "replicated":
+            fds.append(os.open(here / "written", os.O_WRONLY))
+            os.write(fds[2], b"saved")  # The file has the same bytes whether this write survives or not.
+        mount.kill()
+        mount.wait()
+        for fd in fds:
+            with contextlib.suppress(OSError):
+                os.close(fd)
+    release.run(LIST_HOST, directory / "clients/client-2/contents")
+
+
+def kill_in_flight(release, directory, point, mount, journal):
+    """Kill a mount that has sent a chain, and let the replicas run that chain only then."""
+    fd, noted = os.open(point / "unsent/delegated", os.O_RDONLY), journal.read_bytes()
+    with stopped(*pids_of(directory, range(6))), ThreadPoolExecutor() as threads:
+        try:
+            threads.submit(os.fsync, fd)
+            eventually(lambda: journal.read_bytes() != noted)
+            time.sleep(0.2)  # The chain is noted before it is sent.
+        finally:
+            mount.kill()
+            mount.wait()
+    os.close(fd)
+    dump = subprocess.check_output([*release.qunfs, "dump", directory], **release.how)
+    assert b'"name":"new"' in dump, "the chain has not run"
 
 
 def crash(release, directory, point, kind):
     """End a mount that has unsent updates; what it had acknowledged."""
     journal = directory / "clients/client-1/contents/journal"
-    lingering = [release.python, "-m", "tests.fuse.lingering", "qunfs"]  # it sends only when it must
-    with subprocess.Popen([*lingering, "mount", directory, point, "-f", "-o", "async"], **release.how) as mount:
-        try:
-            eventually(point.is_mount)
-            leave_unsent(point / "unsent", journal)
-            seen = tree(point, "./unsent")
-            if kind == "local":
-                mount.kill()
-                mount.wait()
-                kill_replicas(directory, range(3))
-            else:
-                kill_replicas(directory, range(4))
-                mount.terminate()
-                mount.wait()
-        finally:
-            mount.kill()
-            subprocess.run(["fusermount3", "-uqz", point], check=False)
-    assert journal.exists()
+    with release.doomed(directory, point, "-o", "async") as mount:
+        await_gathering(point / "unsent", journal)
+        leave_unsent(point / "unsent")
+        with tempfile.TemporaryDirectory() as plain:  # A read of a replicated file may send what waits.
+            Path(plain, "unsent").mkdir()
+            leave_unsent(Path(plain, "unsent"))
+            seen = tree(point, "./unsent", Path(plain))
+        if kind == "local":
+            kill_in_flight(release, directory, point, mount, journal)
+            kill_replicas(directory, range(3))
+        else:
+            kill_replicas(directory, range(4))
+            mount.terminate()
+            mount.wait()
+    release.run(REQUIRE_UNSENT, journal.parent)
     return seen
 
 
@@ -213,9 +294,8 @@ def make(release, kind, place, point):
             seen["handles"] = held_handles(call)
         for variant in REGISTERS[kind]:
             value = seen["registers"][variant] = f"hello, {variant}"
-            subprocess.run(
-                [release.python, "-c", WRITE_REGISTERS, directory, variant, value], check=True, **release.how
-            )
+            release.run(WRITE_REGISTERS, directory, variant, value)
+        abandon(release, directory, point, kind)
         with release.mounted(directory, point):
             seen["tree"] = tree(point)
         release("dump", directory, place / "dump")

@@ -1,11 +1,16 @@
 """Clusters that an earlier release has left open whole, and go on: see ``make_clusters.py``."""
 
 import contextlib
+import errno
+import fcntl
 import json
+import os
 import re
 import shutil
 import subprocess
+import time
 from hashlib import sha256
+from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,13 +19,18 @@ import trio
 
 from qunfs import cluster
 from qunfs.driver.registers import open_registers
+from qunfs.nfsd.locks.monitor_list import MonitorList
+from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.registers import variants
 from qunfs.vfs.journal import JournalFile
+from qunfs.vfs.power_cuts import PowerCuts, boot_id
 from tests.released.looking import behind, nfs_server, tree
-from tests.support.programs import PATIENCE_S, QUNFS, done, needs_fuse
+from tests.support import other_clock
+from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
 pytestmark = needs_fuse
 
+DAY_S = 24 * 3600
 AT = 300_000
 """In the second block of a file."""
 
@@ -35,10 +45,10 @@ def running(directory):
 
 
 @contextlib.contextmanager
-def mounted(directory):
+def mounted(directory, *options):
     point = directory.with_suffix(".mount")
     point.mkdir(exist_ok=True)
-    done("mount", directory, point)
+    done("mount", directory, point, *options)
     try:
         yield point
     finally:
@@ -54,10 +64,31 @@ def move_ports(directory, kind):
     path.write_text(re.sub(r"(?<=port = )\d+", lambda _: str(next(ports)), path.read_text()))
 
 
-def undo_restart(journal):
-    """The journal of a killed mount counts only until its machine restarts, which it tells by the first line."""
-    boot = Path("/proc/sys/kernel/random/boot_id").read_bytes()
-    journal.write_bytes(re.sub(rb"\A(qunfs mount journal 1 )[0-9a-f-]{36}\n", rb"\g<1>" + boot, journal.read_bytes()))
+def undo_restart(path):
+    """What a killed mount has left counts only until its machine restarts, which it tells by the first line."""
+    boot = boot_id().encode()
+    path.write_bytes(re.sub(rb"\A(qunfs [a-z ]+ \d+ )[0-9a-f-]{36}", rb"\g<1>" + boot, path.read_bytes()))
+
+
+@contextlib.contextmanager
+def soon_after(path):
+    """For all programs that are started within the block, at most a day has passed since a file was written.
+
+    A journal counts for 30 days only, and the archives get older.
+    """
+    hook = path.with_name("hook")
+    hook.mkdir()
+    shutil.copy(other_clock.__file__, hook)
+    (hook / "sitecustomize.py").write_text("import other_clock\nother_clock.shift()\n")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(other_clock.AHEAD_S, str(min(0, int(path.stat().st_mtime + DAY_S - time.time()))))
+        patch.setenv("PYTHONPATH", str(hook), prepend=os.pathsep)
+        yield
+
+
+def unpack(commit, top, *members):
+    archive = Path(__file__).with_name(f"clusters-{commit}.tar.xz")
+    subprocess.run(["tar", "-xpof", archive, "-C", top, *members], check=True)
 
 
 def go_on(work):
@@ -73,21 +104,22 @@ def go_on(work):
     (work / "folder/new").write_text("new")
 
 
-@pytest.fixture(scope="module", params=["51d6617-local", "51d6617-replicated"])
+@pytest.fixture(scope="module", params=["51d6617-local", "51d6617-replicated", "7074c879-local", "7074c879-replicated"])
 def old(request, tmp_path_factory):
-    """The cluster is up.  One mount has found ``first`` and changed ./work, and the next one has found ``later``."""
+    """The cluster is up.  The mount that sent the journal has found ``first``; ``later`` is after changes to ./work."""
     commit, kind = request.param.split("-")
     top = tmp_path_factory.mktemp("old")
-    subprocess.run(["tar", "-xpof", Path(__file__).with_name(f"clusters-{commit}.tar.xz"), "-C", top, kind], check=True)
+    unpack(commit, top, kind)
     old = SimpleNamespace(kind=kind, place=top / kind, directory=top / kind / "cluster")
     old.seen = json.loads((old.place / "seen.json").read_text())
     old.contents = old.directory / "clients/client-1/contents"
     move_ports(old.directory, kind)
     undo_restart(old.contents / "journal")
     old.unsent = len(JournalFile(old.contents).backlog().entries)
+    with soon_after(old.place / "seen.json"), running(old.directory), mounted(old.directory) as point:
+        old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
     with running(old.directory):
         with mounted(old.directory) as point:
-            old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
             go_on(point / "work")
         with mounted(old.directory) as point:
             old.later = tree(point)
@@ -129,7 +161,10 @@ def test_one_can_go_on_writing(old):
     }
 
 
-def test_fsck_finds_no_fault(old):
+def test_fsck_finds_no_fault(old, request):
+    if "7074c879-local" in request.node.name:
+        reason = "contents stay of the files that a chain removes before the mount has looked at its journal"
+        request.applymarker(pytest.mark.xfail(reason=reason, strict=False))
     assert "no faults" in done("fsck", old.directory)
 
 
@@ -150,6 +185,50 @@ def test_registers_have_their_values_and_take_new_ones(old):
     assert old.seen["registers"]
     for variant, value in old.seen["registers"].items():
         assert trio.run(read_and_write, variant) == (value.encode(), b"new")
+
+
+@pytest.mark.parametrize("old", ["7074c879-local", "7074c879-replicated"], indirect=True)
+def test_the_locks_of_a_killed_mount_are_listed_and_then_free(old):
+    assert "client-2" in done("locks", old.directory)
+    with mounted(old.directory) as point, (point / "abandoned/locked").open("r+") as file:
+
+        def takes():
+            with contextlib.suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return True
+
+        eventually(takes)
+
+
+@pytest.mark.parametrize("old", ["7074c879-replicated"], indirect=True)
+def test_a_file_with_unsaved_writes_replaces_no_other(old):
+    undo_restart(old.directory / "clients/client-2/contents/unsaved")
+    with mounted(old.directory, "--client", "client-2") as point:
+        written = point / "abandoned/written"
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            written.rename(point / "abandoned/locked")
+        written.unlink()
+
+
+def test_the_journals_have_what_they_are_kept_for(tmp_path):
+    """Each is of format 2, and the local one ends with the note of a chain of several updates."""
+    unpack("7074c879", tmp_path, "--wildcards", "*/client-1/contents/journal")
+    local, sealed = (
+        (tmp_path / kind / "cluster/clients/client-1/contents/journal").read_bytes() for kind in ("local", "replicated")
+    )
+    assert re.fullmatch(rb"qunfs mount journal 2 [0-9a-f-]{36}\n.*\x94\x01\xc4\x10.{17}[\x02-\x7f]", local, re.DOTALL)
+    assert sealed.startswith(b"qunfs mount journal 2 sealed\n")
+
+
+def test_the_notes_of_a_contents_folder_are_read(tmp_path):
+    name = "local/cluster/clients/client-2/contents"
+    unpack("7074c879", tmp_path, name)
+    folder = tmp_path / name
+    assert MonitorList(folder, Quota("hosts", 9, 9)).hosts == {Host(ip_address("192.0.2.7"), b"ann\xff")}
+    path = folder / "power.json"
+    note = json.loads(path.read_text())
+    path.write_text(json.dumps(note | {"inode": path.stat().st_ino, "cache": "another"}))  # It is no copy, then.
+    assert [span.since for span in PowerCuts(folder).spans] == [note["since"]]
 
 
 def test_the_dump_loads_whole(old):

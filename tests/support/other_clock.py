@@ -5,11 +5,18 @@ import time
 
 AHEAD_S = "TEST_CLOCK_AHEAD_S"
 
-if __name__ == "__main__":
+
+def shift() -> None:
+    """Set the wall clock of this process."""
     ahead_ns = int(os.environ[AHEAD_S]) * 1_000_000_000
     time_ns, clock_gettime_ns = time.time_ns, time.clock_gettime_ns
     time.time_ns = lambda: time_ns() + ahead_ns
+    time.time = lambda: time.time_ns() / 1e9
     time.clock_gettime_ns = lambda clock: clock_gettime_ns(clock) + ahead_ns
+
+
+if __name__ == "__main__":
+    shift()
     from qunfs.cli.main import main
 
     main()
