@@ -37,6 +37,10 @@ _NOT_DETERMINISTIC: Final = (
 )
 
 
+class _Undecided(OutcomeUnknown, OperationRefused):
+    """An update of an own type may take effect.  Programs for earlier releases catch that as a refusal."""
+
+
 @dataclass(eq=False, slots=True)
 class _Waiting:
     """A call under way.  Its scope is cancelled when replicas turn out to disagree, for it might never end."""
@@ -62,7 +66,7 @@ class Client:
     async def call(self, method: OwnMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a query or an update on the object of this name, and return its result.  Waits for a quorum.
 
-        Raises MethodError, OperationRefused, and TypeError or ValueError for what cannot be sent.
+        Raises MethodError, OutcomeUnknown, OperationRefused, and TypeError or ValueError for what cannot be sent.
         """
         if not isinstance(method, OwnMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
@@ -109,7 +113,7 @@ class Client:
             self._waiting.remove(waiting)
         if tried is None:
             return Outcome(0, why)
-        raise OperationRefused(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
+        raise _Undecided(f"{method} of {name!r} may or may not take effect, so query before you repeat it: {why}")
 
     async def _try(self, method: OwnMethod[..., Any], trial: Call) -> Outcome:
         try:

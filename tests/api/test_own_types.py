@@ -122,8 +122,9 @@ async def test_an_update_that_may_take_effect_is_no_method_error(cluster, monkey
             return pack(answer)
 
         monkeypatch.setattr(client._core, "update", update)
-        with pytest.raises(qunfs.OperationRefused, match="may or may not take effect"):
+        with pytest.raises(qunfs.OperationRefused, match="may or may not take effect") as raised:
             await client.call(append, "open", 1)
+        assert isinstance(raised.value, qunfs.OutcomeUnknown)
 
 
 async def test_methods_that_misbehave_are_errors_and_harm_neither_object_nor_replica(cluster):
