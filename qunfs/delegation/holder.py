@@ -268,8 +268,10 @@ class Holder(StandIn):
                 else:
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
-            self._note_made(call, answer)
-            self._ask_for_more(call, changes is not None and not call.method.startswith(LOCK))
+            is_lock = call.method.startswith(LOCK)
+            if is_directory(call.home) and not is_lock and status_of(answer) is nfsstat3.NFS3_OK:
+                self._note_made(call)
+            self._ask_for_more(call, changes is not None and not is_lock)
         return Completion(completion.ticket, answer, None)
 
     def _count_busy(self, call: Call, change: int) -> None:
@@ -307,14 +309,13 @@ class Holder(StandIn):
         if count >= TAKE_AFTER and count.bit_count() == 1:
             self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
 
-    def _note_made(self, call: Call, answer: bytes) -> None:
+    def _note_made(self, call: Call) -> None:
         """A tree's top is made before the lease and changed seldom, but it is on the path of all that follows."""
         if call.home in self._made:
             self._made.remove(call.home)
             self._wanted.append((call.home, call.credentials))
-        for obj in call.fresh:
-            if not call.lease and is_directory(obj) and status_of(answer) is nfsstat3.NFS3_OK:
-                self._made.append(obj)
+        if not call.lease:
+            self._made.extend(filter(is_directory, call.fresh))
 
     def _take(self, only: tuple[tuple[int, str], ...], credentials: Credentials) -> None:
         take = Call(TAKE, only, NO_ARGUMENT, credentials, only[0][0], lease=self.tenure.lease)

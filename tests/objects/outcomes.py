@@ -20,7 +20,7 @@ from qunfs.objects.lock_names import bell_of, ledger_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
-from qunfs.protocol.model.lease import LEASE_TYPE, is_bell, new_lease, object_of
+from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
@@ -94,7 +94,9 @@ class Tree:
         """The outcome of an operation, and what would change."""
         self.sequence += 1
         order = tuple(sorted(objects))
-        kinds = tuple("counter" if obj == COUNTER else LEASE_TYPE if is_bell(obj) else type_of(obj) for obj in order)
+        kinds = tuple(
+            "counter" if obj == COUNTER else LEASE_TYPE if is_lease_object(obj) else type_of(obj) for obj in order
+        )
         found = REGISTRY.find(method, 1)
         assert found is not None
         views = self.state.views(order)

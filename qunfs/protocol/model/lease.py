@@ -9,6 +9,10 @@ import struct
 from enum import IntEnum
 from typing import Final
 
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
+
 LEASE_S: Final = 2.0
 """How long a holder relies on a lease, counted from when it last sent a query that found it open."""
 
@@ -69,13 +73,8 @@ def home_of_chains(lease: bytes, beside: int, n: int) -> int:
 
 
 def is_lease_object(obj: int) -> bool:
-    """Whether an id is among those of lease objects, which the homes of chains are too."""
+    """Whether an id is among those of lease objects, which bells, ledgers and the homes of chains are too."""
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
-
-
-def is_bell(obj: int) -> bool:
-    """Whether an id is that of a client's bell."""
-    return is_lease_object(obj) and obj.to_bytes(_ID_END, "big").endswith(BELL_TAG)
 
 
 def serial_of(lease: bytes) -> int:

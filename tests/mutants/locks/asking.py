@@ -22,7 +22,7 @@ def questions_do_not_ring() -> None:
 @mutant("1: a bell is nothing else", WHERE, f"{HARD}::test_nobody_can_give_a_bell_another_type")
 def bells_take_any_type() -> None:
     """Any client keeps any other from locking."""
-    returns(lease.is_bell, False)
+    returns(lease.is_lease_object, False)
 
 
 PRIVATE = "tests/locks/test_queued.py::test_only_its_client_hears_a_bell"

@@ -1,0 +1,51 @@
+"""What others do while a mount's updates wait, short of changing their objects, costs it none of them."""
+
+from dataclasses import replace
+
+from qunfs.delegation.holder import Mode
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.group import Group, as_member
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.errors import NoRoom, WrongType
+from qunfs.protocol.model.lease import home_of_chains
+from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, VOID, Call
+from tests.delegation.calls import DIR, NEW, SERVERS, USER, chmod, create, lookup, mkdir, take, vain
+from tests.delegation.stage import Actor, Stage
+from tests.delegation.test_conflicts import killed_with, sent_after
+from tests.delegation.test_private_ids import MAKING, OWN
+
+
+def test_nobody_can_give_the_home_of_chains_another_type(stage: Stage) -> None:
+    holder = Actor(stage, 1, Mode.ASYNC)
+    holder.get_busy(1)
+    assert holder.do(mkdir(ROOT, b"dir", DIR)).ok
+    home = home_of_chains(holder.lease, DIR, SERVERS)
+    theft = stage.other.end(stage.other.begin(Call(VOID, ((home, "counter"),), NO_ARGUMENT, USER, home)))
+    assert holder.knows(create(DIR, b"new"))
+    stage.set_room(Room.LOW)
+    assert isinstance(holder.flush().error, NoRoom)
+    stage.set_room(Room.ENOUGH)
+    stage.wait(1.1)
+    assert (holder.flush().error, holder.client.sender.refused) == (None, 0)
+    assert stage.other.do(lookup(DIR, b"new")).result[0] == NEW
+    assert isinstance(theft.error, WrongType)
+
+
+def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage: Stage) -> None:
+    maker, holder = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 1, Mode.ASYNC)
+    assert maker.do(mkdir(ROOT, b"dir", DIR)).ok
+    holder.get_busy(1)
+    assert holder.do(take(DIR, holder.lease)).ok
+    killed_with(holder, chmod(DIR, 0o700))
+    maker.get_busy()
+    assert not maker.do(vain(DIR)).ok
+    stage.wait(1)
+    assert not sent_after(holder, 5).log
+
+
+def test_a_group_cannot_use_up_a_private_id_as_its_home(stage: Stage) -> None:
+    group = Group()
+    group.add(as_member(chmod(ROOT, 0o777), stage.other.client.wall_ns), frozenset())
+    call = group.call(GROUP)
+    stage.other.end(stage.other.begin(replace(call, objects=(*call.objects, (OWN, "counter")), home=OWN)))
+    assert Actor(stage, 1).do(MAKING).ok
