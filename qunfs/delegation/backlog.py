@@ -44,7 +44,7 @@ class Journal(Protocol):
 
 
 class _Sending(NamedTuple):
-    """The chain that may have taken effect.  In journals 1 and 2 it has its first member's home and time."""
+    """The chain that may have taken effect.  Its home, as in journals 1 and 2, and its time default to the first's."""
 
     session: bytes
     sequence: int
@@ -196,7 +196,7 @@ class Backlog:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
-    def chain(self, session: bytes, n: int, wall_ns: int = 0) -> Call | None:
+    def chain(self, session: bytes, n: int) -> Call | None:
         """What to send next to n servers; None while the journal can neither note that nor be emptied."""
         if self._sending is not None:
             return self._same_chain(self._sending)
@@ -209,8 +209,7 @@ class Backlog:
             ):
                 break
         self._sequence += 1
-        home = home_of_chains(first.lease, first.home, n)
-        sending = _Sending(session, self._sequence, len(group.members), home, wall_ns)
+        sending = _Sending(session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n))
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending
@@ -221,6 +220,11 @@ class Backlog:
         for place in range(sending.length):
             group.add(self.entries[place].sent, self.entries[place].fresh)
         return _call_of(group, sending, False)
+
+    def backdate(self, since: int) -> None:
+        """Give the chain an earlier time, if the journal can keep that: replicas admit none from the future."""
+        if self._sending is not None and self._record(pack((_SENDING, *self._sending[:-1], since))):
+            self._sending = self._sending._replace(since=since)
 
     def _do_without_journal(self) -> bool:
         """On a full disk an empty journal is better than one from which updates would run twice."""

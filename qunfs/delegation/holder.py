@@ -18,14 +18,14 @@ from qunfs.delegation.stand_in import StandIn
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
-from qunfs.objects.locks import LOCK
+from qunfs.objects.locks import LOCK, UNDER
 from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
-from qunfs.protocol.model.errors import BytesLost, QunfsError
+from qunfs.protocol.model.errors import BytesLost, QunfsError, WrongClock, cause_of
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
@@ -268,7 +268,7 @@ class Holder(StandIn):
                 else:
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
-            is_lock = call.method.startswith(LOCK)
+            is_lock = call.method.startswith(LOCK) and not call.method.startswith(UNDER)
             if is_directory(call.home) and not is_lock and status_of(answer) is nfsstat3.NFS3_OK:
                 self._note_made(call)
             self._ask_for_more(call, changes is not None and not is_lock)
@@ -345,7 +345,7 @@ class Holder(StandIn):
         self._returning, self.tenure.owed = 0, b""
 
     def _send_chain(self) -> None:
-        chain, began = self.sender.next_chain(self._now, self.wall_ns), self._now
+        chain, began = self.sender.next_chain(self._now), self._now
         if chain is None:
             self.tenure.end()
             self._release(self.sender.obstacle)
@@ -367,6 +367,9 @@ class Holder(StandIn):
         if completion.error is not None and not self.is_fresh(oldest_stamp(chain.members)):
             self.sender.again()
             return
+        cause = cause_of(completion.error)
+        if isinstance(cause, WrongClock) and cause.is_right_now and chain.since > self.wall_ns:
+            self.backlog.backdate(self.wall_ns)
         if self.sender.ended(chain, completion, self._now):
             for obj, _ in chain.objects:
                 self.tenure.copies.confirm(obj, began)

@@ -103,8 +103,8 @@ def take(obj: int, lease: bytes) -> Call:
 
 
 def on_lease(method: str, lease: bytes) -> Call:
-    obj = object_of(lease)
-    return Call(method, ((obj, LEASE_TYPE),), NO_ARGUMENT, USER, 0 if method == CHECK else obj, lease=lease)
+    obj, own = object_of(lease), b"" if method == CHECK else lease
+    return Call(method, ((obj, LEASE_TYPE),), NO_ARGUMENT, USER, 0 if method == CHECK else obj, lease=own)
 
 
 def stat(obj: int) -> Call:

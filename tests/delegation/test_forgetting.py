@@ -2,6 +2,7 @@
 
 import errno
 import struct
+from dataclasses import replace
 
 import msgpack
 import pytest
@@ -13,7 +14,7 @@ from qunfs.nfsd.statuses import status_of
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.receipts import spent_bytes
-from qunfs.protocol.model.errors import OutcomeUnknown
+from qunfs.protocol.model.errors import OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
@@ -22,7 +23,7 @@ from qunfs.protocol.replica import duplicates
 from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
-from tests.delegation.calls import DIR, USER, chmod, create, file, lookup, remove
+from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, link, lookup, mkdir, remove, stat
 from tests.delegation.stage import Actor, Stage
 from tests.nfsd.test_receipts import once
 
@@ -100,13 +101,6 @@ def test_answers_that_grow_are_kept_for_sixteen_sessions_too():
     assert sum(len(entry) > 10_000 for _, entry in home.view.scan(b"\0d", b"\0e")) == 16
 
 
-def test_a_stamp_in_the_far_future_keeps_no_entry():
-    home = Home()
-    assert [home.run(1, 0, since=START + 999 * DAY), home.run(2, MINUTE, client=2)] == [1, 2]
-    assert home.entries() == 1
-    assert home.run(1, MINUTE, since=START + 999 * DAY) is Code.FORGOTTEN
-
-
 def test_one_update_drops_a_bounded_number_and_later_ones_the_rest():
     home, template = Home(), Home()
     template.run(0, 0)
@@ -159,6 +153,44 @@ def test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_ho
     newcomer = Actor(stage, 1)
     assert newcomer.end(newcomer.begin(INCREMENT)).result == pack(18)
     assert newcomer.counters["method"] == 2
+
+
+def test_no_answer_is_kept_from_the_far_future():
+    stage = Stage()
+    numbered = replace(INCREMENT, session=b"s" * 16, sequence=1, is_first_try=True, since=stage.wall_ns + 999 * DAY)
+    assert isinstance(stage.other.end(stage.other.begin(numbered)).error, WrongClock)
+
+
+def test_an_update_runs_when_a_clock_that_was_far_ahead_is_set():
+    stage = Stage()
+    actor = Actor(stage, 1)
+    actor.skew_s = 86400
+    ticket = actor.begin(INCREMENT)
+    actor.skew_s = 0
+    assert actor.end(ticket).result == pack(1)
+
+
+def test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon():
+    stage = Stage()
+    holder = stage.holder(Mode.ASYNC)
+    holder.skew_s = 365 * 86400
+    stage.wait(0.5)
+    assert holder.knows(link(FILE, DIR, b"second"))
+    assert isinstance(holder.flush().error, WrongClock)
+    again = holder.restart()
+    stage.wait(2)
+    assert (again.flush().error, again.client.sender.refused) == (None, 0)
+    again.get_busy(1)
+    stage.wait(3)
+    assert again.do(mkdir(ROOT, b"other", DIR + 6)).ok
+    assert again.knows(chmod(DIR + 6, 0o700))
+    stage.down, again.is_stopped = range(6), True
+    again.client.submit_flush(again.now())
+    again.go_on()
+    stage.down = ()
+    last = again.restart()
+    assert (last.flush().error, last.log, last.mode_of(DIR + 6)) == (None, [], 0o700)
+    assert last.do(stat(FILE)).attributes(FILE).nlink == 2
 
 
 def test_programs_are_not_invited_to_repeat_it():

@@ -89,7 +89,8 @@ class WrongClock(OperationRefused):
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
         slow = "a write took more than half of gc_grace, or clocks differ by that: make it longer in cluster.toml"
-        super().__init__(slow if abs(ahead_s) < _MINUTE_S else wrong)
+        self.is_right_now = abs(ahead_s) < _MINUTE_S
+        super().__init__(slow if self.is_right_now else wrong)
 
 
 def ahead_or_behind(seconds: float) -> str:
@@ -103,3 +104,8 @@ class OperationGivenUp(QunfsError):
 
 class OutcomeUnknown(OperationGivenUp):
     """The replicas cannot be brought to tell whether an update takes effect.  It does so once at most."""
+
+
+def cause_of(error: QunfsError | None) -> BaseException | None:
+    """The refusal that has left an outcome unknown; any other error itself."""
+    return (error.__cause__ or error) if isinstance(error, OutcomeUnknown) else error

@@ -106,8 +106,7 @@ def _is_lasting(entry: bytes) -> bool:
 
 
 def _is_old(entry: bytes, now: int) -> bool:
-    """A stamp that no admitted clock has reached counts as old, since a client chooses its ``since``."""
-    return not now - (LASTING_US if _is_lasting(entry) else KEPT_US) <= _stamp_of(entry) <= now + KEPT_US
+    return _stamp_of(entry) + (LASTING_US if _is_lasting(entry) else KEPT_US) < now
 
 
 def _horizon_key(key: bytes, lasting: bool) -> bytes:

@@ -1,11 +1,14 @@
 """Broken rules of what the duplicate cache forgets, and of the limit on litter."""
 
+from dataclasses import replace as changed
+
 from qunfs.admin import litter as naming
+from qunfs.delegation.backlog import Backlog
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import group
+from qunfs.protocol.client import group, update
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.protocol.replica import duplicates, litter
+from qunfs.protocol.replica import admission, duplicates, litter
 from qunfs.protocol.replica.litter import LitterLimit
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -80,10 +83,25 @@ def answers_grow_freely() -> None:
     wrap(duplicates._make_room, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
 
 
-@mutant("a stamp in the future is old", ONCE, f"{OLD}::test_a_stamp_in_the_far_future_keeps_no_entry")
-def future_stamps_stay() -> None:
+@mutant("no since from the future", ONCE, f"{OLD}::test_no_answer_is_kept_from_the_far_future")
+def future_stamps_admitted() -> None:
     """A client has its answers kept for centuries."""
-    wrap(duplicates._is_old, lambda real, entry, now: real(entry, now) and duplicates._stamp_of(entry) < now)
+    wrap(admission.in_time, lambda real, operation, *rest: real(Altered(operation, since=0), *rest))
+
+
+@mutant("since falls with the clock", ONCE, f"{OLD}::test_an_update_runs_when_a_clock_that_was_far_ahead_is_set")
+def updates_keep_a_future_since() -> None:
+    """An update fails although the clock is right again."""
+    wrap(
+        update._with_new_time,
+        lambda real, context, call, old: real(context, changed(call, sequence=old.sequence, session=old.session), old),
+    )
+
+
+@mutant("a chain's too", ONCE, f"{OLD}::test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon")
+def chains_keep_a_future_since() -> None:
+    """A queue stands still for a year."""
+    returns(Backlog.backdate, None)
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
