@@ -51,7 +51,7 @@ def test_format_1_is_read(tmp_path, data):
     assert [entry.member.method for entry in read(tmp_path, data).entries] == METHODS
 
 
-def test_format_2_is_read_and_written(tmp_path, journal):
+def test_format_2_is_read_and_gets_stakes(tmp_path, journal):
     found = read(tmp_path, WITH_BLOCKS)
     assert [(entry.member.method, entry.is_held) for entry in found.entries] == [
         ("attr.commit", True),
@@ -59,7 +59,9 @@ def test_format_2_is_read_and_written(tmp_path, journal):
     ]
     assert list(found.entries[0].blocks.values()) == [b"one"]
     journal.close(found.records())
-    assert (tmp_path / NAME).read_bytes() == WITH_BLOCKS
+    assert (tmp_path / NAME).read_bytes().startswith(b"qunfs mount journal 3 sealed\n")
+    assert kept(tmp_path) == found.records()
+    assert found.entries[0].member.stake == found.entries[0].member.home
     assert (tmp_path / NAME).stat().st_mode & 0o777 == 0o600
 
 
@@ -113,7 +115,7 @@ def test_what_a_power_cut_leaves_does_not_count(tmp_path, caplog, data):
 
 def test_another_format_is_refused(tmp_path):
     with pytest.raises(LocalError, match="another release"):
-        read(tmp_path, SEALED.replace(b"journal 1", b"journal 3"))
+        read(tmp_path, SEALED.replace(b"journal 1", b"journal 4"))
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS])

@@ -155,7 +155,7 @@ def test_the_client_of_a_request_is_whom_the_connection_belongs_to() -> None:
     assert message.request.client == 12
 
 
-@pytest.mark.parametrize("objects", [(0,), (-1,), tuple(range(1, 10))], ids=str)
+@pytest.mark.parametrize("objects", [(0,), (-1,), tuple(range(1, 11))], ids=str)
 def test_turns_are_asked_for_a_few_objects(objects: tuple[int, ...]) -> None:
     with pytest.raises(MalformedMessage):
         parse_to_server_untrusted(HEADER.pack(Type.TURNS, 7) + msgpack.packb((objects, True)), 4)

@@ -5,6 +5,7 @@ fetch answers the lists.  So a version's state tells which operations it contain
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 import msgpack
@@ -20,6 +21,7 @@ _LENGTH: Final = b"n"
 _ENTRY: Final = b"e"
 
 SIMULATED: Final = Registry()
+"""Its objects have random ids, some of which lie among the private ones."""
 
 
 def pack(value: Any) -> bytes:
@@ -38,7 +40,7 @@ def entries(rows: Mapping[bytes, bytes]) -> tuple[bytes, ...]:
     return tuple(rows[key] for key in sorted(rows) if key.startswith(_ENTRY))
 
 
-@SIMULATED.update("ledger.append")
+@SIMULATED.update("ledger.append", any_id=True)
 def append(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Append an entry to every object; with lengths given, only if those are the lengths now."""
     entry, expected = context.argument
@@ -51,7 +53,7 @@ def append(views: Mapping[int, ObjectView], context: Context) -> bytes:
     return pack(("ok", lengths))
 
 
-@SIMULATED.update("ledger.remove")
+@SIMULATED.update("ledger.remove", any_id=True)
 def remove(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Append an entry to every object and remove the one at some place, if any; unless one of them is removed.
 
@@ -85,7 +87,7 @@ def _adopt_counter() -> None:
     for name in ("counter.increment", "counter.fetch"):
         method = PRODUCTION.find(name, 1)
         assert method is not None
-        SIMULATED.register(method)
+        SIMULATED.register(replace(method, any_id=True))
 
 
 _adopt_counter()
