@@ -3,6 +3,7 @@
 With QUNFS_TEST_COMPILED=1 they run the compiled code themselves, less those that must replace parts of it.
 """
 
+import gc
 import os
 import random
 from collections.abc import Generator
@@ -135,6 +136,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = filter(runs, items)
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=_turn)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Modules and collected tests live to the end, so the garbage collector is spared going through them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)

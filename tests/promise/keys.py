@@ -5,6 +5,7 @@ keys that a release wrote side by side must still be written by one module, whic
 """
 
 import ast
+from functools import cache
 
 from tests.promise.names import PACKAGES
 
@@ -27,14 +28,24 @@ def described(tree):
 
 
 def breaks(old, tree):
-    modules = [{key for node in ast.walk(module) for key in _written_by(node)} for _, module in _modules(tree)]
+    modules = [_written_in(file.read_text()) for file in _files(tree)]
     for place, keys in old.items():
         if lost := min((sorted(set(keys) - written) for written in modules), key=len):
             yield f"{place}: without {lost}"
 
 
+@cache
+def _written_in(source):
+    """The record of each release is compared with the same sources, which take seconds to go through."""
+    return {key for node in ast.walk(ast.parse(source)) for key in _written_by(node)}
+
+
+def _files(tree):
+    return sorted(file for package in PACKAGES for file in (tree / package).rglob("*.py"))
+
+
 def _modules(tree):
-    for file in sorted(file for package in PACKAGES for file in (tree / package).rglob("*.py")):
+    for file in _files(tree):
         yield file.relative_to(tree), ast.parse(file.read_text())
 
 
