@@ -316,13 +316,14 @@ def test_a_repeated_removal_gets_its_first_answer_after_the_burial(yard) -> None
 
 
 def test_a_liar_and_a_fast_clock_take_no_answer_away() -> None:
-    yard, liar, fast = Graveyard(threshold(1, 2)), 1, 2
+    yard = Graveyard(threshold(1, 2))
+    liar, fast = FILE % yard.quorums.n, (FILE + 1) % yard.quorums.n
     client = yard.client()
     assert yard.update(touching(FILE), client).ok
     ticket = yard.begin(client, touching(FILE))
     for server, payload in client.take_output()[0]:
         yard.ask(server, payload)
-    assert yard.update(removing(FILE, b"f")).ok
+    assert all(yard.update(call).ok for call in (touching(FILE), touching(FILE), removing(FILE, b"f")))
     for server in range(yard.quorums.n):
         yard.start_on(server, yard.stores[server])
         client.disconnected(server, yard.now)

@@ -1,11 +1,13 @@
 """Broken rules of conflicts, of private ids, and of what the caller of an update is told."""
 
+from dataclasses import replace as changed
+
 from qunfs.delegation import backlog, conflicts
 from qunfs.delegation.holder import Holder
 from qunfs.delegation.sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.protocol.client import update
-from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
 from qunfs.protocol.model.errors import OutcomeUnknown
@@ -128,7 +130,7 @@ def second_replies_believed() -> None:
 def long_arguments_sent() -> None:
     """Replicas hang up at each attempt."""
 
-    def unbounded(real, context, *rest):
-        return real(Altered(context, limits=Altered(context.limits, argument_bytes_max=1 << 30)), *rest)
+    def unbounded(real, self, identity, quorums, registry, uniform, limits, *rest):
+        real(self, identity, quorums, registry, uniform, changed(limits, argument_bytes_max=1 << 30), *rest)
 
-    wrap(update.update, unbounded)
+    wrap(Client.__init__, unbounded)
