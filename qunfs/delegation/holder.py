@@ -18,7 +18,6 @@ from qunfs.delegation.stand_in import StandIn
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
-from qunfs.objects.locks import LOCK, UNDER
 from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
@@ -29,6 +28,7 @@ from qunfs.protocol.model.errors import BytesLost, QunfsError, WrongClock, cause
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
+from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution
 
@@ -185,6 +185,8 @@ class Holder(StandIn):
 
     def _write_through(self, call: Call) -> int:
         """It follows the whole backlog, so that the replicas never have an update without those before it."""
+        if call.method == TAKE:
+            call = replace(call, argument=pack(self._context.passes.returned))
         self._count_busy(call, 1)
         return self._forward(_Request(self._new_ticket(), [call], True, self.backlog.added, self._now))
 
@@ -268,10 +270,8 @@ class Holder(StandIn):
                 else:
                     copies.drop(obj)
         if self._mode is not Mode.NONE and call.method != TAKE:
-            is_lock = call.method.startswith(LOCK) and not call.method.startswith(UNDER)
-            if is_directory(call.home) and not is_lock and status_of(answer) is nfsstat3.NFS3_OK:
-                self._note_made(call)
-            self._ask_for_more(call, changes is not None and not is_lock)
+            self._note_made(call, answer)
+            self._ask_for_more(call)
         return Completion(completion.ticket, answer, None)
 
     def _count_busy(self, call: Call, change: int) -> None:
@@ -293,15 +293,12 @@ class Holder(StandIn):
 
     # ---- what the holder does of its own accord
 
-    def _ask_for_more(self, call: Call, is_change: bool) -> None:
-        """After an update: open a lease, or take an object that this mount keeps changing.
-
-        Taking replaces a mark, which counts as a change for updates that its last holder has queued.
-        """
+    def _ask_for_more(self, call: Call) -> None:
+        """After an update: open a lease, or take an object that this mount keeps changing."""
         if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._holding = self._submit(self.tenure.hold(call.credentials), self._now)
             self._own[self._holding] = self._lease_ended
-        if not is_change or not self.tenure.lease or self.tenure.copies.has(call.home):
+        if not self.tenure.lease or self.tenure.copies.has(call.home):
             return
         if len(self._updates_of) > _COUNTED_MAX:
             self._updates_of.clear()
@@ -309,12 +306,12 @@ class Holder(StandIn):
         if count >= TAKE_AFTER and count.bit_count() == 1:
             self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
 
-    def _note_made(self, call: Call) -> None:
+    def _note_made(self, call: Call, answer: bytes) -> None:
         """A tree's top is made before the lease and changed seldom, but it is on the path of all that follows."""
         if call.home in self._made:
             self._made.remove(call.home)
             self._wanted.append((call.home, call.credentials))
-        if not call.lease:
+        if call.fresh and not call.lease and status_of(answer) is nfsstat3.NFS3_OK:
             self._made.extend(filter(is_directory, call.fresh))
 
     def _take(self, only: tuple[tuple[int, str], ...], credentials: Credentials) -> None:

@@ -9,13 +9,25 @@ from typing import Final
 
 import msgpack
 
-from qunfs.objects.argument_types import NO_ARGUMENT, Shapes, one_of, shape_of
+from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, one_of, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import Invocation, Refusal, update
 from qunfs.objects.permissions import READ, SEARCH, WRITE, is_superuser, require
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW, xattr_key
-from qunfs.protocol.model.lease import CHECK, MARK_KEY, OPEN, RECALL, RETURN, TAKE, LeaseState, object_of, serial_of
+from qunfs.protocol.model.lease import (
+    CHECK,
+    LEASE_BYTES,
+    MARK_KEY,
+    OPEN,
+    RECALL,
+    RETURN,
+    TAKE,
+    LeaseState,
+    covers,
+    object_of,
+    serial_of,
+)
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
 
@@ -64,14 +76,19 @@ def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     return _set(view, serial, LeaseState.RETURNED)
 
 
-@update(TAKE, NO_ARGUMENT, grows=True)
+@update(TAKE, one_of(Nothing, bytes), grows=True)
 def take(call: Invocation) -> None:
-    """Delegate an object to the caller's lease.  The caller learns all its rows, and so must be allowed to see them."""
+    """Delegate an object to the caller's lease.  The caller learns all its rows, and so must be allowed to see them.
+
+    Queued updates may depend on an undisturbed mark.  So it stays unless the argument names its lease as returned.
+    """
     if not call.lease:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     node = call.node(call.only)
     require(node.attributes, call.credentials, READ | WRITE | (SEARCH if node.attributes.is_directory else 0))
-    size = 0
+    mark, size = node.view.get(MARK_KEY) or b"", 0
+    if len(mark) == LEASE_BYTES and not covers(call.lease + (call.argument or b""), mark):
+        raise Refusal(nfsstat3.RETRY)
     for key, value in node.view.scan(ATTRIBUTES_ROW):
         size += len(key) + len(value)
         if size > TAKEN_BYTES_MAX:

@@ -31,6 +31,7 @@ from tests.delegation.calls import (
     setattr_,
     setxattr,
     stat,
+    take,
     vain,
     wrote,
 )
@@ -108,6 +109,18 @@ def test_a_mount_takes_no_object_that_it_fails_to_change(stage: Stage, holder: A
     for _ in range(20):
         assert not rival.do(vain(FILE)).ok
     assert not sent_after(holder, 5).log
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_an_object_is_taken_once_its_holder_has_sent_all(stage: Stage, holder: Actor, is_killed: bool) -> None:
+    assert holder.knows(chmod(FILE, 0o700))
+    holder.is_stopped = is_killed
+    rival = Actor(stage, 3, Mode.WRITE_THROUGH)
+    rival.get_busy()
+    assert rival.do(remove(DIR, b"tmp", NEW)).ok
+    assert rival.do(take(FILE, rival.lease)).ok != is_killed
+    assert not sent_after(holder, 5).log
+    assert rival.mode_of(FILE) == 0o700
 
 
 @pytest.mark.parametrize("seconds", [65, 29 * 86400])

@@ -51,7 +51,6 @@ def test_many_seeds_walk_every_path() -> None:
     assert tally.vain("outages") == []
 
 
-@pytest.mark.xfail(strict=True, reason="Taking an object replaces its mark, and that counts as a change.")
 def test_a_mount_that_only_takes_an_object_causes_no_conflict() -> None:
     """One mount has queued a chmod and is cut off.  Another takes the file, as before a removal, and leaves it."""
     _clean([_plan(74)])

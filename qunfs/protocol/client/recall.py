@@ -11,6 +11,7 @@ from qunfs.protocol.model.lease import (
     LEASE_BYTES,
     LEASE_S,
     LEASE_TYPE,
+    PASSES_MAX,
     RECALL,
     LeaseState,
     holder_of,
@@ -62,6 +63,8 @@ class Recalls:
         until = 0.0
         while not passes.has(lease):
             is_over = yield from self._ask(lease)
+            if is_over:
+                passes.returned = (lease + passes.returned)[: PASSES_MAX * LEASE_BYTES]
             if not until:
                 context.counters["recalls"] += 1
                 until = _end_of(context.now())

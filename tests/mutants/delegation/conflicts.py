@@ -3,9 +3,9 @@
 from dataclasses import replace as changed
 
 from qunfs.delegation import backlog, conflicts
-from qunfs.delegation.holder import Holder
 from qunfs.delegation.sender import Sender
 from qunfs.nfs.calls import Procedures
+from qunfs.objects.lease import take
 from qunfs.protocol.client import update
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
@@ -58,10 +58,16 @@ def locks_disturb() -> None:
     replace(marks._without_reserved, lambda rows: rows, inside=marks.note_disturbance)
 
 
-@mutant("only changes lead to taking", WHERE, f"{TESTS}::test_a_mount_takes_no_object_that_it_fails_to_change")
-def failures_take_objects() -> None:
+@mutant("an undisturbed mark is not taken", WHERE, f"{TESTS}::test_a_mount_takes_no_object_that_it_fails_to_change")
+def undisturbed_marks_taken() -> None:
     """A mount that changes nothing makes another lose its updates."""
-    wrap(Holder._ask_for_more, lambda real, self, call, _: real(self, call, True))
+    returns(lease.covers, True, inside=take)
+
+
+@mutant("unless its lease is returned", WHERE, f"{TESTS}::test_an_object_is_taken_once_its_holder_has_sent_all")
+def returned_leases_forgotten() -> None:
+    """A distant mount removes another's tree at a round trip for each file."""
+    returns(lease.covers, False, inside=take)
 
 
 @mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")
