@@ -12,7 +12,8 @@ from qunfs.objects.directory import Directory, is_dot, open_directory, parse_nam
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.notes import require_whole
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
-from qunfs.objects.state import TARGET_ROW, VERIFIER_ROW, Entry
+from qunfs.objects.registry import REGISTRY
+from qunfs.objects.state import ENTRY_ROWS, TARGET_ROW, VERIFIER_ROW, Entry
 from qunfs.protocol.model.operation import AGO_MAX_NS
 
 CREATE: Final = "dir.create"
@@ -21,6 +22,8 @@ _WORD_MAX: Final = (1 << 32) - 1
 _NODE_TYPES: Final = (ftype3.NF3BLK, ftype3.NF3CHR, ftype3.NF3SOCK, ftype3.NF3FIFO)
 _REGULAR: Final = int(ftype3.NF3REG)
 _DIRECTORY: Final = int(ftype3.NF3DIR)
+
+REGISTRY.naming_rows.add(ENTRY_ROWS)
 
 
 @update(CREATE, fields(int, bytes, int, tuple, (Nothing, bytes, int)), grows=True)

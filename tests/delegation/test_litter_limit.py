@@ -10,7 +10,6 @@ from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.litter import littering, littering_lines
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
-from qunfs.protocol.client import group
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.lease import OPEN, new_lease, object_of
@@ -18,7 +17,7 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Operation
 from qunfs.protocol.replica import litter
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.versions import VersionStore
-from tests.delegation.calls import DIR, USER, create, file, remove
+from tests.delegation.calls import DIR, USER, chmod, create, file, remove
 from tests.delegation.stage import QUORUMS, USERS, Stage
 from tests.protocol.scripted import with_barrier_at
 from tests.support.records import view_of
@@ -103,7 +102,7 @@ def test_real_objects_cost_nothing_even_if_they_are_removed_at_once(stage):
         assert holder.do(create(DIR, b"brief", file(number))).ok
         assert holder.do(remove(DIR, b"brief", file(number))).ok
     assert holder.flush().error is None
-    assert max(_counted(stage, 1)) == 2, "its lease object and the home of its chains"
+    assert max(_counted(stage, 1)) == 1, "its lease object"
     counters = range(FIRST_COUNTER, FIRST_COUNTER + 3 * FEW)
     assert _taken(stage, lambda _, obj: _update(stage, obj, "counter.increment", "counter"), counters) == 3 * FEW
 
@@ -124,10 +123,11 @@ def test_a_creation_that_comes_after_all_is_paid_back(stage):
     assert _counted(stage, LITTERER)[1:5] == [0] * 4
 
 
-def _fail_in_groups(stage, rounds):
-    """Each group has a creation that succeeds, and three that fail."""
+def _fail_in_groups(stage, rounds, succeeding=lambda _number: chmod(ROOT, 0o777)):
+    """Each group has an update that succeeds, and three creations that fail."""
+    assert stage.other.do(create(ROOT, b"taken", file(999))).ok
     for number in range(rounds):
-        calls = [create(ROOT, b"%d" % number, file(1 + 4 * number + place)) for place in range(4)]
+        calls = [succeeding(number), *[create(ROOT, b"taken", file(1 + 3 * number + place)) for place in range(3)]]
         assert [stage.other.reply(one).ok for one in stage.other.queue(ROOT, *calls)] == [True, False, False, False]
 
 
@@ -138,10 +138,9 @@ def test_a_correct_client_beyond_its_allowance_is_only_slowed(stage):
     assert stage.now - began > max(_counted(stage, 2)) - FEW - 3
 
 
-def test_a_correct_client_stops_grouping_creations_that_fail(stage, monkeypatch):
-    monkeypatch.setattr(group, "_LITTER_AT_ONCE", 5)
-    _fail_in_groups(stage, 8)
-    assert max(_counted(stage, 2)) == 6
+def test_creations_that_fail_beside_a_change_of_names_cost_nothing(stage):
+    _fail_in_groups(stage, 8, lambda number: create(ROOT, b"%d" % number, file(500 + number)))
+    assert (max(_counted(stage, 2)), stage.other.counters["groups"]) == (0, 8)
 
 
 def test_a_litterer_holds_up_nobody_else(stage):

@@ -25,6 +25,7 @@ from tests.delegation.stage import Actor, Stage
 
 def _hoard(hoarder: Actor, number: int) -> bytes:
     """Open another lease, which is never returned."""
+    hoarder.client._context.passes.returned = pass_for_all(new_lease(3, b"any", 0))
     lease = new_lease(3, number.to_bytes(3, "big"), 1)
     assert hoarder.end(hoarder.begin(on_lease(OPEN, lease))).error is None
     hoarder.client._context.passes.add(pass_for_all(lease))

@@ -15,6 +15,7 @@ from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import LEASE_TYPE, OPEN, RETURN, TAKE, new_lease, object_of, pass_for_all
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.memory_journal import MemoryJournal
@@ -241,7 +242,8 @@ class Abuser(Mount):
 
     def _send(self, method: str, obj: int, lease: bytes) -> None:
         kind = type_of(obj) if method == TAKE else LEASE_TYPE
-        call = Call(method, ((obj, kind),), NO_ARGUMENT, CRED, obj, lease=lease)
+        returned = b"".join(pass_for_all(new_lease(client, TAG, 0)) for client in (1, 2, 3, self.address.index))
+        call = Call(method, ((obj, kind),), pack(returned) if method == TAKE else NO_ARGUMENT, CRED, obj, lease=lease)
         self._taint(call)
         self.world.effects.told("hoarding" if self._is_own(lease) else "another's lease")
         self._abuses[FilesClient.ask_update(self, call)] = call

@@ -90,8 +90,6 @@ class ClientContext:
     passes: Passes = field(default_factory=Passes)
     now: Callable[[], float] = float
     """The monotonic clock."""
-    littered_until: float = 0.0
-    """Moves on with each creation that fails in a group; see :func:`qunfs.protocol.client.group.may_create`."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Randomised exponential back-off (paper section 3.5, "retry and backoff policies"), times ``stretch``."""

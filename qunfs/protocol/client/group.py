@@ -18,9 +18,6 @@ _FRAMING_BYTES: Final = 3
 """What msgpack puts before each member, and before all of them."""
 BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
 _LAST_ANSWERING: Final = int(Code.FAILED)
-_LITTER_EVERY_S: Final = 20.0
-_LITTER_AT_ONCE: Final = 50
-"""A twentieth of what replicas allow a client, whose name several processes may share."""
 
 
 def as_member(call: Call, wall_ns: int, lease: bytes = b"") -> Operation:
@@ -77,27 +74,12 @@ class Group:
         return False not in [only_if() for only_if in self.conditions]
 
 
-def may_create(context: ClientContext) -> bool:
-    """Whether creations may go in groups.  One that fails there leaves litter on its id; alone it leaves nothing."""
-    return context.littered_until < context.now() + _LITTER_AT_ONCE * _LITTER_EVERY_S
-
-
-def _count_litter(context: ClientContext, group: Group, answer: bytes) -> None:
-    codes = [code for code, _ in msgpack.unpackb(answer)]
-    if Code.OK in codes:
-        failed = [member for place, member in enumerate(group.members) if codes[place] != Code.OK]
-        count = len([obj for member in failed for obj in member.objects if obj in group.fresh])
-        context.littered_until = max(context.littered_until, context.now()) + count * _LITTER_EVERY_S
-
-
 def update_together(context: ClientContext, group: Group) -> Running:
     """For each member its answer or its error.  The caller is first in the queues of all objects."""
     context.counters["groups"] += 1
     context.counters["grouped updates"] += len(group.members)
     try:
         answer = yield from update(context, group.call(GROUP), queued=True)
-        if group.fresh:
-            _count_litter(context, group, answer)
         return _results(answer)
     except NoRoom as error:
         no_room = error

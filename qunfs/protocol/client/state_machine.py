@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
-from qunfs.protocol.client.group import Group, as_member, may_create, update_together
+from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
@@ -427,8 +427,6 @@ class Client:
     def _joins(self, work: _Work, home: int, group: Group) -> bool:
         call = work.call
         if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
-            return False
-        if call.fresh and not may_create(self._context):
             return False
         joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns), call.fresh)
         if joins and call.only_if is not None:

@@ -164,6 +164,8 @@ class Registry:
         """Called with home and time of an update that sweeps the duplicate cache, to drop what else is old there."""
         self.places: Final[dict[bytes, tuple[int, int]]] = {}
         """By the key of a row that anybody may write to any id, the range of ids where that is no litter."""
+        self.naming_rows: Final[set[bytes]] = set()
+        """The first bytes of rows that name objects.  Who writes one can fill the disks, and pays for no litter."""
         self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
         """By method: at a time in ns, the age of the blocks that an update names.  Those do not keep for ever."""
         for name in (VOID, GROUP, CHAIN):  # of the last two the members run, and never the body
@@ -175,6 +177,7 @@ class Registry:
         other._methods.update(self._methods)
         other.sweepers.extend(self.sweepers)
         other.places.update(self.places)
+        other.naming_rows.update(self.naming_rows)
         other.ages.update(self.ages)
         return other
 

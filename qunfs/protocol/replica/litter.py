@@ -62,7 +62,8 @@ class LitterLimit:
                     littered.append(obj)
             elif obj in self._charged and self._fills(obj, changes.get(obj)):
                 self._charge(self._charged.pop(obj), -1, wall_ns // 1_000_000)
-        if not littered:
+        naming = self._registry.naming_rows
+        if not littered or any(key[:1] in naming for view in changes.values() for key in view.writes):
             return True
         now = wall_ns // 1_000_000
         if self._charge(request.client, 0, now).paid_at - now > (ALLOWANCE - 1) * _EVERY_MS:

@@ -5,7 +5,8 @@ from dataclasses import replace as changed
 from qunfs.admin import litter as naming
 from qunfs.delegation.backlog import Backlog
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client import group, update
+from qunfs.objects.state import ATTRIBUTES_ROW
+from qunfs.protocol.client import update
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.replica import admission, duplicates, litter
@@ -150,10 +151,18 @@ def restarts_forgive_litter() -> None:
     replace(litter._noted, lambda _store: {})
 
 
-@mutant("5: clients spare it", LIMIT, f"{LITTER}::test_a_correct_client_stops_grouping_creations_that_fail")
-def failing_creations_stay_in_groups() -> None:
+@mutant(
+    "4: changes of names are free", LIMIT, f"{LITTER}::test_creations_that_fail_beside_a_change_of_names_cost_nothing"
+)
+def failing_creations_are_litter() -> None:
     """A program that often makes what exists slows to a call a second."""
-    returns(group.may_create, True)
+    REGISTRY.naming_rows.clear()
+
+
+@mutant("4: other changes are not", LIMIT, f"{LITTER}::test_a_correct_client_beyond_its_allowance_is_only_slowed")
+def any_change_excuses_litter() -> None:
+    """A client that may write a single file fills the disks."""
+    REGISTRY.naming_rows.add(ATTRIBUTES_ROW)
 
 
 @mutant(
