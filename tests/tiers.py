@@ -169,6 +169,8 @@ TIERS: Final = {
     "simulation/test_locks.py": LONG,
     "simulation/test_locks.py::test_a_few_seeds": FULL,
     "simulation/test_oracles.py::test_a_few_seeds_see_a_broken_rule": FULL,
+    "simulation/test_outages.py::test_many_seeds_walk_every_path": FULL,
+    "simulation/test_outages.py::test_the_oracles_notice": FULL,
     "simulation/test_receipts.py": FULL,
     "simulation/test_siege.py": LONG,
     "simulation/test_siege.py::test_correct_clients_beside_five_that_fight_for_one_object_keep_a_tenth": FULL,
