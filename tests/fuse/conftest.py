@@ -1,7 +1,6 @@
 import errno
 import os
 import subprocess
-import sys
 import tempfile
 import traceback
 from collections.abc import Callable, Iterator
@@ -11,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.fuse.forking import Forked
 from tests.fuse.namespace import Namespace
 from tests.support.programs import skip_without_fuse
 
@@ -24,7 +24,7 @@ class Mount:
     path: Path
     contents: Path
     log: Path
-    process: subprocess.Popen
+    process: subprocess.Popen | Forked
     ready: bool = False
     ended: int | None = None
 
@@ -63,13 +63,11 @@ class Mounter:
         if not is_mounted(path):
             path.mkdir(exist_ok=True)
         log = self.base / f"{name}.log"
-        command = [sys.executable, "-m", "tests.fuse.served", path, self.base / (contents or f"{name}.contents")]
-        command += [] if namespace is None else [namespace.path]
+        folder = self.base / (contents or f"{name}.contents")
+        where = [] if namespace is None else [namespace.path]
         with log.open("ab") as stderr:
-            process = subprocess.Popen(
-                [*command, *options], cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=stderr, text=True
-            )
-        mount = Mount(path, Path(command[4]), log, process)
+            process = Forked([path, folder, *where, *options], stderr)
+        mount = Mount(path, folder, log, process)
         self.mounts.append(mount)
         mount.ready = process.stdout.readline() == "ready\n"
         if not mount.ready:

@@ -5,6 +5,7 @@ import os
 import random
 import signal
 import subprocess
+import sys
 import threading
 import time
 from pathlib import Path
@@ -170,7 +171,7 @@ def test_no_such_mount_point(mounter, namespace, tmp_path):
     mount.path.rmdir()
     mount.path.write_text("a file")
     done = subprocess.run(
-        [*mount.process.args[:3], mount.path, tmp_path / "c", namespace.path],
+        [sys.executable, "-m", "tests.fuse.served", mount.path, tmp_path / "c", namespace.path],
         capture_output=True,
         text=True,
         check=False,
