@@ -193,6 +193,42 @@ def test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon(
     assert last.do(stat(FILE)).attributes(FILE).nlink == 2
 
 
+@pytest.mark.parametrize("skew_s", [-300, 300])
+def test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit(skew_s):
+    stage = Stage()
+    holder = stage.holder(Mode.ASYNC)
+    holder.skew_s = 86400
+    stage.wait(0.5)
+    assert holder.knows(link(FILE, DIR, b"second"))
+    assert isinstance(holder.flush().error, WrongClock)
+    holder.skew_s = skew_s
+    stage.wait(5)
+    assert (holder.flush().error, holder.client.sender.refused) == (None, 0)
+    assert stage.other.do(stat(FILE)).attributes(FILE).nlink == 2
+
+
+def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set():
+    stage = Stage()
+    holder = stage.holder(Mode.ASYNC)
+    for place in (6, 12):  # The chain of the first of these mounts drops an answer, and so makes a horizon.
+        holder.is_stopped = True
+        stage.now += 40 * 86400
+        holder = holder.restart()
+        holder.get_busy(1)
+        stage.wait(3)
+        assert holder.do(mkdir(ROOT, b"%d" % place, DIR + place)).ok
+        if place == 6:
+            assert holder.knows(chmod(DIR + place, 0o700))
+        assert holder.flush().error is None
+    holder.skew_s = -365 * 86400
+    assert holder.knows(chmod(DIR + 12, 0o700))
+    assert isinstance(holder.flush().error, WrongClock)
+    holder.skew_s = 0
+    stage.wait(5)
+    assert (holder.flush().error, holder.client.sender.refused) == (None, 0), holder.log
+    assert stage.other.mode_of(DIR + 12) == 0o700
+
+
 def test_programs_are_not_invited_to_repeat_it():
     error = OutcomeUnknown("no one knows")
     assert (fuse_error("mkdir", error).errno, status_of(error)) == (errno.EIO, nfsstat3.NFS3ERR_IO)

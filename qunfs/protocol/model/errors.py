@@ -89,8 +89,8 @@ class WrongClock(OperationRefused):
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
         slow = "a write took more than half of gc_grace, or clocks differ by that: make it longer in cluster.toml"
-        self.is_right_now = abs(ahead_s) < _MINUTE_S
-        super().__init__(slow if self.is_right_now else wrong)
+        self.is_right_now = abs(ahead_s) < 10 * _MINUTE_S  # Replicas admit such a clock, so it was not the cause.
+        super().__init__(slow if abs(ahead_s) < _MINUTE_S else wrong)
 
 
 def ahead_or_behind(seconds: float) -> str:
