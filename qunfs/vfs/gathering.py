@@ -57,6 +57,9 @@ class Gathering:
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
         """Whether only the changes of open files are gathered, until they are closed."""
         self._reported = 0
+        left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
+        self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
+        """The objects of the last mount's removals and renames, which may be sent before :meth:`recover` runs."""
 
     @property
     def refused(self) -> int:
@@ -171,12 +174,10 @@ class Gathering:
         """Before mounting: send what the last mount has left, and delete the contents of the files that it removes."""
         if self._client is None:
             return
-        updates = [entry.member for entry in self._client.holder.backlog.entries]
-        objects = {obj for update in updates if update.method in _UNLINKING for obj in update.objects}
         own = Credentials(os.getuid(), os.getgid())
         with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds what stays
             await self.flush()
-            for obj in filter(is_file, objects):
+            for obj in filter(is_file, self._unlinked):
                 if (await service.getattr(own, obj)).status is nfsstat3.NFS3ERR_STALE:
                     self.afterwards(obj, partial(contents.discard, obj))
 

@@ -161,10 +161,7 @@ def test_one_can_go_on_writing(old):
     }
 
 
-def test_fsck_finds_no_fault(old, request):
-    if "7074c879-local" in request.node.name:
-        reason = "contents stay of the files that a chain removes before the mount has looked at its journal"
-        request.applymarker(pytest.mark.xfail(reason=reason, strict=False))
+def test_fsck_finds_no_fault(old):
     assert "no faults" in done("fsck", old.directory)
 
 
