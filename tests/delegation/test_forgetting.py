@@ -143,6 +143,7 @@ def test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows():
     assert late.end(late.begin(INCREMENT)).result == pack(40)
 
 
+@pytest.mark.pure
 def test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_horizon(monkeypatch):
     monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
     stage = Stage()

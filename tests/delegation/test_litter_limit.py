@@ -22,6 +22,8 @@ from tests.delegation.stage import QUORUMS, USERS, Stage
 from tests.protocol.scripted import with_barrier_at
 from tests.support.records import view_of
 
+pytestmark = pytest.mark.pure
+
 FEW = 10
 LITTERER = 3
 

@@ -43,7 +43,7 @@ def test_a_refusal_after_an_attempt_without_replies_says_nothing(stage: Stage, o
     ticket = _unheard(stage, actor, INCREMENT)
     obstacle(stage, actor)
     error = _resumed(actor, ticket).error
-    assert (type(error), type(error.__cause__)) == (OutcomeUnknown, refusal)
+    assert (type(error), type(error.refusal)) == (OutcomeUnknown, refusal)
     assert type(actor.end(actor.begin(INCREMENT)).error) is refusal, "this one is refused from the start"
     assert stage.other.end(stage.other.begin(INCREMENT)).result == pack(3)
 
@@ -68,6 +68,7 @@ def test_a_new_update_of_a_buried_file_is_told_that_it_is_gone(stage: Stage) -> 
     assert actor.do(chmod(FILE, 0o400)).status == actor.do(stat(FILE)).status != 0
 
 
+@pytest.mark.pure
 def test_an_attempt_that_has_lost_a_race_leaves_no_doubt(stage: Stage, monkeypatch) -> None:
     monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
     actor = Actor(stage, 1)

@@ -105,7 +105,10 @@ class OperationGivenUp(QunfsError):
 class OutcomeUnknown(OperationGivenUp):
     """The replicas cannot be brought to tell whether an update takes effect.  It does so once at most."""
 
+    refusal: OperationRefused | None = None
+    """That of the last attempt.  Compiled code keeps no ``__cause__``."""
 
-def cause_of(error: QunfsError | None) -> BaseException | None:
+
+def cause_of(error: QunfsError | None) -> QunfsError | None:
     """The refusal that has left an outcome unknown; any other error itself."""
-    return (error.__cause__ or error) if isinstance(error, OutcomeUnknown) else error
+    return (error.refusal or error) if isinstance(error, OutcomeUnknown) else error

@@ -4,10 +4,12 @@ from dataclasses import replace as changed
 
 from qunfs.admin import litter as naming
 from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.sender import Sender
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update
 from qunfs.protocol.client.update_round import UpdateRound
+from qunfs.protocol.model import errors
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.replica import admission, duplicates, litter
 from qunfs.protocol.replica.litter import LitterLimit
@@ -103,6 +105,26 @@ def updates_keep_a_future_since() -> None:
 def chains_keep_a_future_since() -> None:
     """A queue stands still for a year."""
     returns(Backlog.backdate, None)
+
+
+@mutant("by any admitted clock", ONCE, f"{OLD}::test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit")
+def only_exact_clocks_backdate() -> None:
+    """A queue stands still while the clock is a few minutes off."""
+    errors._MINUTE_S = 6.0
+
+
+@mutant(
+    "a chain that cannot have run is a new one",
+    ONCE,
+    f"{OLD}::test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set",
+)
+def refused_chains_stay_in_doubt() -> None:
+    """A clock that was far behind loses acknowledged updates."""
+    wrap(
+        Backlog.finish,
+        lambda real, self, count, *rest: real(self, count, *rest) if count else None,
+        inside=Sender._take_in,
+    )
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
