@@ -30,6 +30,8 @@ from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fu
 
 pytestmark = needs_fuse
 
+COMMITS = ("51d6617", "7074c879", "f5e91829")
+"""The last is no release, but has replica data 6 and mount journal 3."""
 DAY_S = 24 * 3600
 AT = 300_000
 """In the second block of a file."""
@@ -104,7 +106,7 @@ def go_on(work):
     (work / "folder/new").write_text("new")
 
 
-@pytest.fixture(scope="module", params=["51d6617-local", "51d6617-replicated", "7074c879-local", "7074c879-replicated"])
+@pytest.fixture(scope="module", params=[f"{commit}-{kind}" for commit in COMMITS for kind in ("local", "replicated")])
 def old(request, tmp_path_factory):
     """The cluster is up.  The mount that sent the journal has found ``first``; ``later`` is after changes to ./work."""
     commit, kind = request.param.split("-")
