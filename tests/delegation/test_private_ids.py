@@ -70,6 +70,13 @@ def test_the_nonce_outlasts_folding_a_kill_and_a_taken_name(stage: Stage) -> Non
     assert holder.restart().do(lookup(DIR, b"own.conflict-%x" % OWN)).result[0] == OWN
 
 
+def test_changes_of_it_are_folded(stage: Stage) -> None:
+    holder = stage.holder(Mode.ASYNC)
+    assert holder.do(MAKING).ok
+    assert all(holder.knows(chmod(OWN, mode)) for mode in (0o600, 0o640))
+    assert len(holder.client.backlog.entries) == 1
+
+
 async def test_procedures_choose_private_ids() -> None:
     core = ReplicatedQu(Replicas(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS)))
     service = MetadataService(core, SERVERS, Random(1).getrandbits)
