@@ -63,7 +63,7 @@ class Recalls:
         until = 0.0
         while not passes.has(lease):
             is_over = yield from self._ask(lease)
-            if is_over:
+            if is_over and lease not in passes.returned:
                 passes.returned = (lease + passes.returned)[: PASSES_MAX * LEASE_BYTES]
             if not until:
                 context.counters["recalls"] += 1
