@@ -235,6 +235,11 @@ def test_programs_are_not_invited_to_repeat_it():
     assert (fuse_error("mkdir", error).errno, status_of(error)) == (errno.EIO, nfsstat3.NFS3ERR_IO)
 
 
+def _sweep_chains(stage, holder):
+    home = home_of_chains(holder.lease, DIR, 6)
+    stage.other.end(stage.other.begin(Call(VOID, ((home, LEASE_TYPE),), NO_ARGUMENT, USER, home)))
+
+
 def _killed_while_sending(stage, arrives):
     """A mount with a chain in its journal that makes the name "new"."""
     holder = stage.holder(Mode.ASYNC)
@@ -255,6 +260,7 @@ def test_a_journal_is_sent_once_after_weeks(arrives):
     assert twin.do(chmod(DIR, 0o777)).ok
     stage.now += 29 * 86400
     assert stage.other.do(chmod(DIR, 0o775)).ok
+    _sweep_chains(stage, holder)
     again = holder.restart()
     assert again.flush().error is None
     assert (again.log, twin.do(lookup(DIR, b"new")).ok) == ([], True)
@@ -265,8 +271,7 @@ def test_after_a_month_a_chain_is_given_up_aloud():
     holder = _killed_while_sending(stage, arrives=True)
     stage.now += 31 * 86400
     assert stage.other.do(remove(DIR, b"new", file(9))).ok
-    home = home_of_chains(holder.lease, DIR, 6)
-    stage.other.end(stage.other.begin(Call(VOID, ((home, LEASE_TYPE),), NO_ARGUMENT, USER, home)))  # it sweeps
+    _sweep_chains(stage, holder)
     again = holder.restart()
     again.flush()
     assert ["no longer know" in line for line in again.log] == [True]

@@ -84,7 +84,7 @@ def test_a_full_backlog_need_not_be_empty_first(stage: Stage, holder: Actor) -> 
 def test_updates_that_wait_keep_their_order(stage: Stage, holder: Actor) -> None:
     for number in range(512):
         holder.do(create(DIR, b"%d" % number, file(2000 + number)))
-    calls = (chmod(FILE, 0o400), setxattr(FILE, b"1"), chmod(FILE, 0o600))
+    calls = (chmod(FILE, 0o400), by(NEIGHBOUR, note(FILE)), chmod(FILE, 0o666))
     statuses = [holder.reply(ticket).status for ticket in [holder.begin(call) for call in calls]]
     assert statuses == [nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3_OK]
 

@@ -47,8 +47,8 @@ async def test_long_lists_of_what_no_other_replica_has_end_nothing(down: set[int
 @pytest.mark.parametrize("kind", ["counter", "junk"])
 async def test_rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild(obj: int, kind: str, autojump_clock) -> None:
     yard = Yard()
-    for server in (0, 1, 2):
-        assert yard.send(yard.on_unused([obj], kind=kind), [server])
+    for server in (0, 1, 2):  # The ids of leases take no other type.
+        assert yard.send(yard.on_unused([obj], kind="lease" if obj == LEASE else kind), [server])
     assert await yard.rebuild(5) == {GUEST: 1}
 
 

@@ -13,9 +13,17 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.lease import LEASE_TYPE, OPEN, RETURN, TAKE, new_lease, object_of, pass_for_all
+from qunfs.protocol.model.lease import (
+    LEASE_TYPE,
+    OPEN,
+    RETURN,
+    TAKE,
+    home_of_chains,
+    new_lease,
+    object_of,
+    pass_for_all,
+)
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, parse_operation_untrusted
-from qunfs.protocol.model.packing import pack
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.memory_journal import MemoryJournal
@@ -83,7 +91,10 @@ class Mount(Stalling):
         folder.journal.on_record = self._journalled
         backlog = Backlog(folder.journal, folder.journal.records)
         world.seen["updates replayed"] += len(backlog.entries)
-        world.meet([(object_of(new_lease(index, TAG, 0)), LEASE_TYPE)])
+        lease, n = new_lease(index, TAG, 0), world.quorums.n
+        world.meet(
+            [(obj, LEASE_TYPE) for obj in (object_of(lease), *[home_of_chains(lease, at, n) for at in range(n)])]
+        )
         self.client.wall_ns = self.wall_ns()
         self.client.delegate(folder.mode, TAG, backlog, self.chance.randbytes(16), folder.log.append)
 
@@ -243,7 +254,8 @@ class Abuser(Mount):
     def _send(self, method: str, obj: int, lease: bytes) -> None:
         kind = type_of(obj) if method == TAKE else LEASE_TYPE
         returned = b"".join(pass_for_all(new_lease(client, TAG, 0)) for client in (1, 2, 3, self.address.index))
-        call = Call(method, ((obj, kind),), pack(returned) if method == TAKE else NO_ARGUMENT, CRED, obj, lease=lease)
+        self.client._context.passes.returned = returned
+        call = Call(method, ((obj, kind),), NO_ARGUMENT, CRED, obj, lease=lease)
         self._taint(call)
         self.world.effects.told("hoarding" if self._is_own(lease) else "another's lease")
         self._abuses[FilesClient.ask_update(self, call)] = call
