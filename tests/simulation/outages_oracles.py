@@ -111,7 +111,7 @@ class Update:
     def spoils(self) -> set[object]:
         """What later updates of its queue cannot count on when this one has met a conflict."""
         spoilt: set[object] = {*self.places, *[("not emptied", where) for where, _ in self.places]}
-        if not self.has_run:
+        if self.ran == inf:  # One that a later update covers may have been refused all the same.
             spoilt.update(("spoilt", obj) for obj in (self.obj, self.victim) if obj)
             spoilt.update([("gone", self.obj)] if self.kind in MAKING else [])
         return spoilt

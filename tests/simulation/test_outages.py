@@ -56,6 +56,10 @@ def test_a_mount_that_only_takes_an_object_causes_no_conflict() -> None:
     _clean([_plan(74)])
 
 
+def test_a_refused_rewrite_takes_its_rename_along_although_a_truncation_follows() -> None:
+    _clean([_plan(201999, 2)])
+
+
 def _ctimes_guard_the_queue() -> None:
     """A queued SETATTR needs the ctime that its mount saw, which the late run of an earlier update has moved."""
 
