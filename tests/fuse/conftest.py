@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.host import mounts
 from tests.fuse.forking import Forked
 from tests.fuse.namespace import Namespace
 from tests.support.programs import skip_without_fuse
@@ -81,7 +82,7 @@ class Mounter:
                     mount.process.terminate()
                 mount.wait()
             if is_mounted(mount.path):
-                subprocess.run(["fusermount3", "-uz", mount.path], check=True)
+                mounts.detach(mount.path, lazy=True)
 
 
 @contextmanager
