@@ -24,7 +24,7 @@ from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
-from qunfs.protocol.model.errors import BytesLost, QunfsError, WrongClock, cause_of
+from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
@@ -364,10 +364,7 @@ class Holder(StandIn):
         if completion.error is not None and not self.is_fresh(oldest_stamp(chain.members)):
             self.sender.again()
             return
-        cause = cause_of(completion.error)
-        if isinstance(cause, WrongClock) and cause.is_right_now and chain.since > self.wall_ns:
-            self.backlog.backdate(self.wall_ns)
-        if self.sender.ended(chain, completion, self._now):
+        if self.sender.ended(chain, completion, self._now, self.wall_ns):
             for obj, _ in chain.objects:
                 self.tenure.copies.confirm(obj, began)
         else:

@@ -1,5 +1,7 @@
 """Errors split by blame: ours, a peer's, the storage's."""
 
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+
 
 class QunfsError(Exception):
     """Base of every error that qunfs raises on purpose."""
@@ -81,6 +83,7 @@ class Removed(OperationRefused):
 
 _MINUTE_S = 60.0
 """No replica refuses a clock that is as near as this."""
+_ADMITTED_S = DEFAULT_LIMITS.client_time_window_ns / 1e9
 
 
 class WrongClock(OperationRefused):
@@ -89,7 +92,7 @@ class WrongClock(OperationRefused):
     def __init__(self, ahead_s: float) -> None:
         wrong = f"this machine's clock is {ahead_or_behind(ahead_s)} those of the replicas: set it"
         slow = "a write took more than half of gc_grace, or clocks differ by that: make it longer in cluster.toml"
-        self.is_right_now = abs(ahead_s) < 10 * _MINUTE_S  # Replicas admit such a clock, so it was not the cause.
+        self.is_right_now = abs(ahead_s) < _ADMITTED_S  # Replicas admit such a clock, so it was not the cause.
         super().__init__(slow if abs(ahead_s) < _MINUTE_S else wrong)
 
 
@@ -106,7 +109,7 @@ class OutcomeUnknown(OperationGivenUp):
     """The replicas cannot be brought to tell whether an update takes effect.  It does so once at most."""
 
     refusal: OperationRefused | None = None
-    """That of the last attempt.  Compiled code keeps no ``__cause__``."""
+    """The replicas gave this refusal to the last attempt.  Compiled code keeps no ``__cause__``."""
 
 
 def cause_of(error: QunfsError | None) -> QunfsError | None:

@@ -110,7 +110,7 @@ def chains_keep_a_future_since() -> None:
 @mutant("by any admitted clock", ONCE, f"{OLD}::test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit")
 def only_exact_clocks_backdate() -> None:
     """A queue stands still while the clock is a few minutes off."""
-    errors._MINUTE_S = 6.0
+    errors._ADMITTED_S = 60.0
 
 
 @mutant(
