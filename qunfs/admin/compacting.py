@@ -11,13 +11,13 @@ from qunfs.scan.census import list_namespace
 from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 
-async def compact_all(core: QuClient, client: int, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
+async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
     """The outcome, as ``qunfs compact --json`` has it."""
     chores = Chores(core, wait_s, show)
     await chores.look()
     before = list(map(_held, chores.told))
     listing = await list_namespace(core, core.cluster.quorums, show)
-    ended = await end_removed(core, client, listing, show)
+    ended = await end_removed(core, core.index, listing, show)
     await tidy(core, listing, show)
     for step in (chores.bury, chores.rest, chores.rewrite, chores.look):
         await step()

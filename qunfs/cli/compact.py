@@ -50,8 +50,7 @@ def compact(
     loaded = cluster.load(directory)
     name = superuser_of(loaded, client, changes=True).name
     with working(1) as show:
-        number = loaded.client(name).index
-        outcome = finished(run_as(loaded, name, wait, show, lambda core, _: compact_all(core, number, wait, show)))
+        outcome = finished(run_as(loaded, name, wait, show, lambda core, _: compact_all(core, wait, show)))
     if as_json:
         print(json.dumps(outcome, indent=2))
     else:

@@ -74,7 +74,7 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
             records.renewing(registers, job, client, every_s),
             surveying(core, client, lambda _: None) as survey,
         ):
-            trouble = await (_collect(survey, client, shortage, record) if job == "gc" else _scrub(survey, client))
+            trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
             for line in litter_lines(loaded, survey.litter):
                 log.warning("%s", line)
             return trouble
@@ -110,7 +110,7 @@ async def _has_never_had_files(core: QuClient) -> bool:
     return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
 
 
-async def _collect(survey: Survey, client: str, shortage: Shortage, last: Record) -> str:
+async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     await _require_same_file(survey.core)
     if await _has_never_had_files(survey.core):
         log.info("gc: 0 files, and there never were any: no block is taken for garbage")
@@ -119,7 +119,7 @@ async def _collect(survey: Survey, client: str, shortage: Shortage, last: Record
     grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
     done = await collect(survey, int(grace_s * 1e9))
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:  # A shortage makes runs far more frequent.
-        await end_nameless(survey.core, survey.core.cluster.client(client).index, survey.absent)
+        await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s wait for the grace", counted(done.files, "file"), size(freed), size(waiting))
     if freed and grace_s < times.gc_grace_s:

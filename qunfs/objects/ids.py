@@ -84,7 +84,7 @@ def new_id(residue: int, n: int, directory: bool, randbits: Callable[[int], int]
 
 
 def new_private_id(client: int, residue: int, n: int, directory: bool, number: int) -> tuple[int, bytes]:
-    """The same for one client alone, from a random number of 63 bits; and its nonce."""
+    """Return an id that only this client can make, and its nonce, from a random number of 63 bits."""
     low = PRIVATE_RANGES[directory] << HASH_BITS
     while (obj := low + hash_of(nonce := nonce_of(client, number))) % n != residue:
         number += 1

@@ -20,7 +20,7 @@ class Passes:
         self.shown = b""
         """Those that were needed last; every update shows them."""
         self.returned = b""
-        """The last of them that were given back, so that no update is queued under them."""
+        """These leases were the last to be given back, so no update is queued under them."""
         self._patience: dict[int, tuple[float, float]] = {}
         """By client, the seconds that were left at a time."""
 

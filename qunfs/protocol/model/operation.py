@@ -130,7 +130,7 @@ class Method:
     alone: bool = False
     """For updates that replicas may lack or differ on: no group may have one, for they would all accept the group."""
     any_id: bool = False
-    """For the superuser's updates that restore or mend a tree: they need no nonce for an unused private id."""
+    """The superuser's updates that restore or mend a tree set this: they need no nonce for an unused private id."""
 
 
 NO_ARGUMENT: Final = b"\xc0"
@@ -543,7 +543,7 @@ class Call:
     for_update: bool = False
     """For queries in a batch: an update will follow, so histories are to come with MACs, as for a single query."""
     nonce: bytes = b""
-    """For an update that makes an object of a private id."""
+    """An update that makes an object of a private id proves with this that the id is its own."""
 
     def under(self, lease: bytes) -> "Call":
         """The same update by the holder of a lease."""

@@ -10,7 +10,7 @@ _WORD: Final = struct.Struct(">Q")
 
 
 def make_final(view: ObjectView, now_ns: int) -> None:
-    """For a method that has deleted all rows of an object which methods see."""
+    """Note that an object has ended.  The calling method has deleted all of its rows that methods see."""
     view.put(FINAL_KEY, _WORD.pack(now_ns))
 
 
