@@ -184,8 +184,12 @@ class Locker:
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
         return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
-    def binds_anybody(self) -> bool:
-        return any(keeper.table.held or keeper.unclosed for keeper in self.keepers.values())
+    def guards(self, uid: int, obj: int) -> bool:
+        """Return whether a lock may guard a user's commit of a file, so that the commit must pass the fence.
+
+        That is so if the file has a claim, if anybody has written it under a lock, or if a claim binds this user.
+        """
+        return obj in self.keepers or any(obj in one.unclosed or one.binds(uid) for one in self.keepers.values())
 
     def wrote(self, uid: int, obj: int) -> None:
         """A user's present locks cover a write until its file is :meth:`closed`."""

@@ -80,9 +80,8 @@ class FileLayer:
         self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
         self.locker: Locker | None = None
 
-    def _is_locking(self, obj: int) -> bool:
-        """A lock may guard other files too.  A commit of its own file names the claim, while that is kept."""
-        return self.locker is not None and (obj in self.locker.keepers or self.locker.binds_anybody())
+    def _is_locking(self, uid: int, obj: int) -> bool:
+        return self.locker is not None and self.locker.guards(uid, obj)
 
     def _commit_refused(self, obj: int) -> None:
         """A queued one.  Unless its blocks were refused, the file has another writer's bytes, and those are whole."""

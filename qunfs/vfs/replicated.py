@@ -57,9 +57,9 @@ class ReplicatedContents:
         reports: Reports,
         local: Contents,
         replication: Replication,
-        is_locking: Callable[[int], bool] = lambda _: False,
+        is_locking: Callable[[int, int], bool] = lambda _uid, _obj: False,
     ) -> None:
-        """``is_locking``: whether a lock may guard a file, whose commit then is not queued."""
+        """``is_locking`` tells whether a lock may guard a user's commit of a file, which then is not queued."""
         self._is_locking = is_locking
         if files.gathering.outbox is not None:
             replication.vault.unstored = files.gathering.outbox.find
@@ -246,7 +246,8 @@ class ReplicatedContents:
         if file.draft is not None:
             await self._files.gathering.wait_for_room(file.object, file.draft.held)
         try:
-            if guard is not None or self._is_locking(file.object) or not await self._roots.queue(file, new, who):
+            may_queue = guard is None and not self._is_locking(who.uid, file.object)
+            if not (may_queue and await self._roots.queue(file, new, who)):
                 await self._roots.commit(file, new, who, guard)
         except StatusError as error:
             self._raise_unless_removed(file, error)

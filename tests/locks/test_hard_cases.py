@@ -181,10 +181,19 @@ async def test_a_user_is_fenced_only_until_what_was_written_under_the_lock_is_cl
     await a.layer.write(mine, 0, b"1")
     await a.locks.unlock(lock(obj))
     assert a.locker.guard(ALICE.uid)
-    assert a.layer._is_locking(counter)
+    assert a.layer._is_locking(ALICE.uid, counter)
     await a.layer.release(mine)
     assert not a.locker.guard(ALICE.uid)
-    assert not a.layer._is_locking(counter)
+    assert not a.layer._is_locking(ALICE.uid, counter)
+
+
+async def test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back(site, clock):
+    a = site()
+    obj, written, unrelated = await a.create(), await a.create(b"g"), await a.create(b"h")
+    assert await a.take(lock(obj))
+    await a.layer.write(await a.open(written), 0, b"1")
+    assert [a.locker.guards(ALICE.uid, one) for one in (obj, written, unrelated)] == [True, True, True]
+    assert [a.locker.guards(BOB.uid, one) for one in (obj, written, unrelated)] == [True, True, False]
 
 
 async def test_a_holder_that_never_says_what_it_holds_does_not_hold_up_who_will_not_wait(site, clock, nursery):
