@@ -14,7 +14,7 @@ from setuptools.command.build import build
 from setuptools.command.editable_wheel import editable_wheel
 
 NATIVE = runpy.run_path("qunfs/native.py")
-HOOKS = runpy.run_path("qunfs/fuse_client/hooks_library.py")
+HOOKS = runpy.run_path("qunfs/fuse_client/binding/hooks_library.py")
 FINDER = "_qunfs_old_packages"
 
 
@@ -30,7 +30,7 @@ class Wheel(bdist_wheel):
             digest = NATIVE["digest"]()
             shutil.copytree(NATIVE["BUILDS"] / digest, root / NATIVE["IN_WHEEL"] / digest)
             self.has_compiled_code()
-        if build_hooks(root / "qunfs" / "fuse_client"):
+        if build_hooks(root / "qunfs" / "fuse_client" / "binding"):
             self.has_compiled_code()
         super().run()
 
@@ -54,7 +54,7 @@ class EditableWheel(editable_wheel):
     """Compiles in the checkout, where whoever mounts may not be allowed to write."""
 
     def run(self) -> None:
-        build_hooks(Path("qunfs/fuse_client"))
+        build_hooks(Path("qunfs/fuse_client/binding"))
         super().run()
 
 

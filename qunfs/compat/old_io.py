@@ -15,7 +15,7 @@ import pyfuse3
 from qunfs.compat.old_kernel_sizes import KernelSizes
 from qunfs.compat.old_mapped import is_write_back
 from qunfs.fuse_client import kernel_caches
-from qunfs.fuse_client.errors import errno_of
+from qunfs.fuse_client.binding.handlers import errno_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials

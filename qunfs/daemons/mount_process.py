@@ -88,12 +88,12 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Whether it was mounted at all before a signal ended it."""
     import qunfs.fuse_client.mount
-    import qunfs.fuse_client.request_loop
     from qunfs.blocks.cache import DISK_BYTES
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
     from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
+    from qunfs.fuse_client.binding import request_loop
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request)
@@ -120,7 +120,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
             announce(NOTE, line)
-        qunfs.fuse_client.request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None)
+        request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None)
         garbage_collection.collect_rarely()
 
         def on_ready() -> None:

@@ -20,7 +20,7 @@ import trio
 from qunfs.admin.which_mount import trace_address
 from qunfs.driver.client import QuClient
 from qunfs.driver.observing import Observed
-from qunfs.fuse_client.interrupts import requester
+from qunfs.fuse_client.binding.interrupts import requester
 from qunfs.net.local import is_trusted
 from qunfs.nfs.calls import parse_answer
 from qunfs.protocol.model.operation import Call

@@ -6,7 +6,7 @@ from typing import Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.notifications import can_expire, drop_name, expire_name, to_kernel
+from qunfs.fuse_client.binding.notifications import can_expire, drop_name, expire_name, to_kernel
 from qunfs.fuse_client.places import Place, Places
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.name_cache import NameCache

@@ -4,9 +4,9 @@ import os
 from collections.abc import Coroutine, Iterator
 from typing import Any, Final
 
+from qunfs.fuse_client.binding.hooks import current
+from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.direct_writes import DirectWrites
-from qunfs.fuse_client.hooks import current
-from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.locks import MountLocks

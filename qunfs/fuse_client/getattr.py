@@ -8,7 +8,7 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.places import Places
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from qunfs.base.recent import remember
 from qunfs.blocks.draft import Version
 from qunfs.fuse_client.append_calls import Part
-from qunfs.fuse_client.interrupts import interruptible
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files

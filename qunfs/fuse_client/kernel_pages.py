@@ -22,8 +22,8 @@ import trio
 
 from qunfs.base.recent import remember
 from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
+from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.kernel_caches import KernelCaches, Size
-from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs.appending import note_append
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.files import Files

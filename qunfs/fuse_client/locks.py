@@ -9,9 +9,9 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client import hooks
-from qunfs.fuse_client.hooks import current
-from qunfs.fuse_client.lock_requests import Conflict, LockRequest
+from qunfs.fuse_client.binding import hooks
+from qunfs.fuse_client.binding.hooks import current
+from qunfs.fuse_client.binding.requests import Conflict, LockRequest
 from qunfs.fuse_client.purposes import call_of
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock

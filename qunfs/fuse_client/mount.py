@@ -21,8 +21,8 @@ import trio
 
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
-from qunfs.fuse_client import hooks, interrupts
-from qunfs.fuse_client.notifications import to_kernel
+from qunfs.fuse_client.binding import hooks, interrupts
+from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.subtree import confine, find_top
 from qunfs.host import mounts

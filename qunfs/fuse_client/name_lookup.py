@@ -8,13 +8,13 @@ from typing import Final
 
 import pyfuse3
 
+from qunfs.fuse_client.binding.handlers import handler
+from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.creating import flags_of_creation
 from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories
-from qunfs.fuse_client.errors import handler
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.purposes import Purpose, is_of_new_name, purpose_of
 from qunfs.nfs.types import fattr3, nfsstat3

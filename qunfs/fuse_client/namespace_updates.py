@@ -8,7 +8,7 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.attributes import TYPE_OF_FORMAT
+from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.capabilities import owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache

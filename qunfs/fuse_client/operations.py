@@ -26,17 +26,17 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client import lock_requests
+from qunfs.fuse_client.binding import requests
+from qunfs.fuse_client.binding.handlers import fuse_error, handler, prompt_handler
+from qunfs.fuse_client.binding.hooks import Kind, current
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, needed_to_open, owner_of_new
 from qunfs.fuse_client.credentials import CredentialCache
 from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.descriptors import Descriptors
 from qunfs.fuse_client.directories import Directories, OpenDirectory
-from qunfs.fuse_client.errors import fuse_error, handler, prompt_handler
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.hooks import Kind, current
-from qunfs.fuse_client.interrupts import interruptible
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.locks import MountLocks
@@ -480,6 +480,6 @@ class QunfsOperations(pyfuse3.Operations):
         file = self._handles[current.fh].file
         self._pages.returned(file, ctx.pid)
         with interruptible(ctx.pid, True):
-            answer = await lock_requests.answer(self.locks, inode, ctx)
+            answer = await requests.answer(self.locks, inode, ctx)
         self._pages.goes_on(file, ctx.pid)
         return answer

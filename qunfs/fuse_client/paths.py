@@ -22,8 +22,8 @@ import pyfuse3
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.errors import handler
-from qunfs.fuse_client.interrupts import interruptible, requester
+from qunfs.fuse_client.binding.handlers import handler
+from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.fuse_client.places import SLACK_S, Place, Places
 from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
 from qunfs.nfs.service import MetadataService

@@ -5,8 +5,8 @@ import struct
 from collections.abc import Mapping
 from typing import Final
 
-from qunfs.fuse_client.hooks import Kind, current
-from qunfs.fuse_client.interrupts import interruptible
+from qunfs.fuse_client.binding.hooks import Kind, current
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.nfs.types import nfsstat3

@@ -5,14 +5,14 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.attributes import unknown_entry
+from qunfs.fuse_client.binding.attributes import unknown_entry
+from qunfs.fuse_client.binding.handlers import FORBIDDEN
+from qunfs.fuse_client.binding.hooks import current
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.capabilities import Capabilities
 from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.directories import Directories, OpenDirectory
-from qunfs.fuse_client.errors import FORBIDDEN
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.hooks import current
-from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.types import entryplus3
 from qunfs.vfs.errors import StatusError
 

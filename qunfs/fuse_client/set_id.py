@@ -7,9 +7,9 @@ descriptor.  If that is user 0 they do not, although others may have written.  S
 import stat
 from typing import Final
 
+from qunfs.fuse_client.binding.hooks import current
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.credentials import CredentialCache
-from qunfs.fuse_client.hooks import current
-from qunfs.fuse_client.interrupts import interruptible
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs.errors import GONE, StatusError

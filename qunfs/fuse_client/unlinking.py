@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import trio
 
-from qunfs.fuse_client.interrupts import interruptible, requester
+from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import QunfsError

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.fuse_client.interrupts import LOOK_S, is_dying
+from qunfs.fuse_client.binding.interrupts import LOOK_S, is_dying
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, eventually
 

@@ -11,9 +11,9 @@ import trio.testing
 
 from qunfs.fuse_client import append_calls
 from qunfs.fuse_client.append_calls import FULL_BYTES
-from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.binding.attributes import entry_attributes
+from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.kernel_pages import KernelPages
-from qunfs.fuse_client.notifications import drop_pages, store, to_kernel
 from qunfs.vfs import appending, replicated
 from qunfs.vfs.appending import note_append
 from tests.contents.conftest import ALICE

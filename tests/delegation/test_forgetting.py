@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from qunfs.delegation.holder import Mode
-from qunfs.fuse_client.errors import fuse_error
+from qunfs.fuse_client.binding.handlers import fuse_error
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.statuses import status_of
 from qunfs.objects import REGISTRY

@@ -12,8 +12,8 @@ import sys
 import pyfuse3
 
 from qunfs.fuse_client import mount
-from qunfs.fuse_client.hooks import current
-from qunfs.fuse_client.lock_requests import END, Conflict
+from qunfs.fuse_client.binding.hooks import current
+from qunfs.fuse_client.binding.requests import END, Conflict
 from qunfs.fuse_client.operations import QunfsOperations
 from tests.fuse.served import main
 

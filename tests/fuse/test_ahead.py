@@ -16,7 +16,8 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fuse_client import ahead, interrupts, operations, pages, purposes, removals
+from qunfs.fuse_client import ahead, operations, pages, purposes, removals
+from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.paths import together
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3

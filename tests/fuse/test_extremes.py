@@ -6,7 +6,7 @@ import stat
 
 import pytest
 
-from qunfs.fuse_client.attributes import entry_attributes
+from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.nfs.types import fattr3, ftype3
 from tests.fuse.conftest import refused
 

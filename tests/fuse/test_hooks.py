@@ -16,8 +16,8 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from qunfs.fuse_client import hooks, hooks_library
-from qunfs.fuse_client.lock_requests import END
+from qunfs.fuse_client.binding import hooks, hooks_library
+from qunfs.fuse_client.binding.requests import END
 from qunfs.fuse_client.setattr import changes_of
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.protocol.model.errors import LocalError

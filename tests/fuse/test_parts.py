@@ -12,8 +12,8 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client.attributes import entry_attributes
-from qunfs.fuse_client.errors import errno_of, handler
+from qunfs.fuse_client.binding.attributes import entry_attributes
+from qunfs.fuse_client.binding.handlers import errno_of, handler
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data

@@ -12,8 +12,8 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fuse_client import request_loop
-from qunfs.fuse_client.request_loop import TICK_S, ReadLock, RequestWait, Ticks
+from qunfs.fuse_client.binding import request_loop
+from qunfs.fuse_client.binding.request_loop import TICK_S, ReadLock, RequestWait, Ticks
 
 
 @pytest.fixture

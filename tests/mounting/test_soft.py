@@ -14,7 +14,7 @@ import trio.testing
 
 from qunfs.bench.system import System, mount, temporary_replicas
 from qunfs.block_server.supervisor import block_pid
-from qunfs.fuse_client import interrupts
+from qunfs.fuse_client.binding import interrupts
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.cheap_lock import CheapLock

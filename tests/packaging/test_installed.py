@@ -13,7 +13,7 @@ import pytest
 
 from qunfs import native
 from qunfs.bench.system import temporary_directory
-from qunfs.fuse_client import hooks_library
+from qunfs.fuse_client.binding import hooks_library
 from tests.packaging.environments import Environment, build, git, run
 from tests.support.namespaces import with_own_mounts
 
@@ -92,7 +92,7 @@ def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: 
     checkout, names = place / "checkout", names_in(wheel)
     files = [file for file in (checkout / "qunfs").rglob("*") if file.is_file() and file.parent.name != "__pycache__"]
     assert {str(file.relative_to(checkout)) for file in files} - names == set()
-    assert f"qunfs/fuse_client/{hooks_library.file_name()}" in names
+    assert f"qunfs/fuse_client/binding/{hooks_library.file_name()}" in names
     tops = {Path(name.partition("/")[0]).stem for name in names}
     assert tops == {"qunfs", "_qunfs_old_packages", RELEASE}
 

@@ -9,7 +9,7 @@ import pytest
 from packaging.version import Version
 
 from qunfs import native
-from qunfs.fuse_client import hooks_library
+from qunfs.fuse_client.binding import hooks_library
 from tests.packaging.environments import Environment, git, run
 
 RELEASED = "51d6617"
@@ -42,5 +42,5 @@ def test_upgrade_installs_the_new_code_and_leaves_none_of_the_old(tmp_path: Path
     assert old == Version("0.1.0") < Version(new.public)
     assert [path.name for path in made.packages.glob("qunfs-*")] == [f"qunfs-{new}.dist-info"]
     committed = git(native.ROOT / "qunfs", "ls-tree", "-r", "--name-only", "HEAD").splitlines()
-    library = f"fuse_client/{hooks_library.file_name()}"
+    library = f"fuse_client/binding/{hooks_library.file_name()}"
     assert files_below(made.packages / "qunfs") == {*committed, "version.txt", library}

@@ -19,7 +19,7 @@ from tests.packaging.environments import build, git, run
 NEEDED = (
     *(".git_archival.txt", ".gitattributes", ".gitignore", "MANIFEST.in", "README.md", "pyproject.toml", "setup.py"),
     *("qunfs/native.py", "qunfs/base/release.py", "scripts/build_backend.py", "scripts/write-version"),
-    "qunfs/fuse_client/hooks_library.py",
+    "qunfs/fuse_client/binding/hooks_library.py",
 )
 
 pytestmark = pytest.mark.skipif(not (native.ROOT / ".gitattributes").exists(), reason="an sdist lacks git's files")

@@ -8,8 +8,7 @@ from typing import Any, Final, ParamSpec, TypeVar, cast
 
 import pyfuse3
 
-from qunfs.compat.old_names import attributes_of
-from qunfs.fuse_client.interrupts import interruptible
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import (
     BytesLost,
@@ -21,8 +20,6 @@ from qunfs.protocol.model.errors import (
     WrongClock,
 )
 from qunfs.vfs.errors import StatusError
-
-__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger(__name__)
 

@@ -21,7 +21,7 @@ from typing import Final
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.hooks import current
+from qunfs.fuse_client.binding.hooks import current
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 

@@ -7,10 +7,7 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.types import fattr3, ftype3
-
-__getattr__ = attributes_of(__name__)
 
 BLOCK_BYTES: Final = 512
 """What st_blocks counts in."""

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple, Protocol
 import pyfuse3
 import trio
 
-from qunfs.fuse_client import interrupts
-from qunfs.fuse_client.hooks import Kind, current
+from qunfs.fuse_client.binding import interrupts
+from qunfs.fuse_client.binding.hooks import Kind, current
 from qunfs.locks.ranges import END
 
 _OF_FLOCK: Final = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}

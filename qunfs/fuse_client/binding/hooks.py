@@ -15,7 +15,7 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client import hooks_library
+from qunfs.fuse_client.binding import hooks_library
 from qunfs.protocol.model.errors import LocalError
 
 _REMEDY: Final = "install gcc, pkg-config and libfuse3-dev, then qunfs again (pip install --force-reinstall)"

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client import notifier
+from qunfs.fuse_client.binding import notifier
 from qunfs.host.fuse_checks import DEVICE
 
 log = logging.getLogger(__name__)
