@@ -11,12 +11,14 @@ from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
+from qunfs.base.exception_groups import main_error
 from qunfs.locks.errors import LockLost
 from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
@@ -98,16 +100,21 @@ class FileLocks:
         return file is not None and file.is_removed_here
 
     async def refresh(self, obj: int) -> None:
-        """A lock may guard other files too, so no names, attributes or outdated pages stay."""
-        gathering = self._files.gathering
+        """Drop all cached names and attributes, and all outdated pages, since a lock may guard other files too."""
         if self._expire_names is not None:
-            await self._expire_names(gathering.lease())
+            await self._expire_names(self._files.gathering.lease())
         for known in {obj, *self._files.cache.forget_fresh()}:
             self._files.kernel.invalidate(known)
-        async with trio.open_nursery() as nursery:
-            for other in self._files.all():
-                if other.object != obj and other.replicated is not None and not gathering.lease_on(other.object):
-                    nursery.start_soon(self._refresh_other, other)
+        others = {file.object: file for file in self._files.all() if file.object != obj and self._may_be_outdated(file)}
+        try:
+            async with trio.open_nursery() as nursery:
+                for batch in self.service.batches(others):
+                    nursery.start_soon(self._refresh_changed, [others[one] for one in batch])
+                await self._refresh_locked(obj)
+        except ExceptionGroup as errors:  # The log is to show the cause, and not the group.
+            raise main_error(errors) from None
+
+    async def _refresh_locked(self, obj: int) -> None:
         file = self._files.find(obj)
         if file is None or file.removed:
             return
@@ -116,15 +123,34 @@ class FileLocks:
             if file.replicated is not None:
                 await self._pages.refresh(file)
 
+    def _may_be_outdated(self, file: OpenFile) -> bool:
+        """Return whether a program has a file open whose contents another mount can change."""
+        is_open = file.handles > 0 and not file.removed
+        return is_open and file.replicated is not None and not self._files.gathering.lease_on(file.object)
+
+    async def _refresh_changed(self, files: list[OpenFile]) -> None:
+        """Ask in one round trip which files have changed, and read only those anew.
+
+        This cannot wait until a file is used: a mapping goes by the kernel's pages and size, and asks for nothing.
+        """
+        present: dict[int, fattr3 | None] = {}
+        with contextlib.suppress(QunfsError):  # Then each file counts as changed.
+            present = await self.service.attributes_of(files[0].opener, [file.object for file in files])
+        async with trio.open_nursery() as nursery:
+            for file in files:
+                attributes = present.get(file.object)
+                if attributes is None or attributes.ctime != root_ctime(file):
+                    nursery.start_soon(self._refresh_other, file)
+
     async def _refresh_other(self, file: OpenFile) -> None:
-        """A mapping never has the kernel ask for attributes."""
+        """Follow a file's root, and drop its pages unless the contents are the same."""
         if not file.handles or file.removed:
             return
         with self._files.using(file.object):
-            before = root_ctime(file)
-            with contextlib.suppress(StatusError, OSError, QunfsError):  # whoever reads it is going to hear why
+            before = _rebases(file)
+            with contextlib.suppress(StatusError, OSError, QunfsError):  # Whoever reads the file is going to hear why.
                 await self._know(file)
-                if root_ctime(file) == before:
+                if _rebases(file) == before:
                     return
             with contextlib.suppress(StatusError, OSError, QunfsError):
                 await self._pages.refresh(file)
@@ -173,6 +199,10 @@ class FileLocks:
         files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
         written = [file for file in files if file.object != obj and _may_have_written(file, users)]
         return written + [file for file in files if file.object == obj]
+
+
+def _rebases(file: OpenFile) -> int:
+    return 0 if file.replicated is None else file.replicated.rebases
 
 
 def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:

@@ -9,6 +9,7 @@ from qunfs.objects import attributes, checking, locks, nameless
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
 from qunfs.upkeep.schedule import Record
+from qunfs.vfs import roots
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.locking import FileLocks
 from tests.mutants.mutant import mutant
@@ -17,6 +18,7 @@ from tests.mutants.patching import replace, returns, wrap
 WHERE = "docs/internals/locks.md, claims"
 RULES = "tests/locks/test_rules.py"
 HARD = "tests/locks/test_hard_cases.py"
+COSTS = "tests/locks/test_costs.py"
 REMOVED = "tests/locks/test_removed.py"
 SEES = f"{RULES}::test_the_next_holder_sees_what_was_written"
 
@@ -93,6 +95,23 @@ def ranges_are_handed_on_within_a_locker() -> None:
 def locks_refresh_nothing() -> None:
     """A holder reads what it had cached before."""
     replace(FileLocks.refresh, _nothing)
+
+
+CHANGED = f"{COSTS}::test_a_lock_drops_the_pages_of_just_those_open_files_whose_contents_have_changed"
+
+
+@mutant("4: so are other open files that have changed", WHERE, CHANGED)
+def other_open_files_stay_as_they_are() -> None:
+    """A holder's mappings show what other files had before."""
+    returns(FileLocks._may_be_outdated, False)
+
+
+@mutant(
+    "4: one query finds those", WHERE, f"{COSTS}::test_open_files_cost_a_lock_one_query_together_and_keep_their_pages"
+)
+def every_open_file_is_read_anew() -> None:
+    """Each open file costs a lock a query."""
+    returns(roots.root_ctime, None, inside=FileLocks._refresh_changed)
 
 
 @mutant("5: the file is committed first", WHERE, SEES)

@@ -259,6 +259,21 @@ def guards_have_an_old_count() -> None:
     replace(Bell.catch_up, _nothing)
 
 
+GUARDS = f"{HARD}::test_a_lock_keeps_only_the_commits_that_it_guards_out_of_write_back"
+
+
+@mutant("5: commits under a lock are not queued", WHERE, GUARDS)
+def commits_under_a_lock_are_queued() -> None:
+    """A commit passes the fence, and lands after its lock is lost."""
+    returns(Keeper.binds, False, inside=Locker.guards)
+
+
+@mutant("5: those of other users are", WHERE, GUARDS)
+def a_lock_binds_all_users() -> None:
+    """One user's lock ends write-back for all."""
+    replace(Keeper.binds, lambda self, _: bool(self.table.held), inside=Locker.guards)
+
+
 @mutant("6: the last run's claims go at once", WHERE, f"{RULES}::test_the_next_run_drops_the_claims_of_the_last")
 def restarts_wait_for_themselves() -> None:
     """A mount that starts again waits 20 s for each of its old locks."""
