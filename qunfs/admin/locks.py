@@ -108,7 +108,7 @@ class Locks:
 
     def _rows(self, obj: int, path: bytes, claims: list[tuple[Claim, bool]]) -> Iterator[Row]:
         for claim, answers in claims:
-            held = [("held" if claim.is_exact else "claimed", span) for span in claim.held]
+            held = [("held" if claim.is_exact and not span.is_rough else "claimed", span) for span in claim.held]
             for state, span in held + [("waiting", span) for span in (*claim.wanted, *claim.queued)]:
                 yield {
                     "path": os.fsdecode(path),
@@ -119,7 +119,7 @@ class Locks:
                     "start": span.start,
                     "end": None if span.end == END else span.end,
                     "pid": span.pid or None,
-                    "nfs_client": span.host.decode(errors="replace") or None,
+                    "nfs_client": None if span.is_rough else span.host.decode(errors="replace") or None,
                     "client": self._clients.get(claim.client),
                     "holder": claim.label,
                     "answers": answers,

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from qunfs.locks.claims import Claim, View
 from qunfs.locks.errors import LockLost, NoLocks
-from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including
+from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
 from qunfs.locks.reliance import Reliance, Sight
 from qunfs.locks.rivals import Rivals
 from qunfs.locks.shared import Shared
@@ -284,13 +284,17 @@ class Keeper:
         if self.claim is None or self._must_withdraw:
             return ()
         spans = distinct([*(self._inherited if self._shared.in_grace else ()), *self.table.spans()])
-        return spans if len(spans) <= HELD_MAX else self.claim.held
+        return spans if len(spans) <= HELD_MAX else outline(spans, self.claim.held, self._rivals.wanted())
 
     def _to_want(self) -> tuple[Span, ...]:
-        """If there are too many, first those that can be had."""
+        """Return the spans to ask for.  If there are too many, those that can be had come first.
+
+        A test wants its span only to learn from a rough claim whether that is locked.
+        """
         if self._must_withdraw or self._shared.is_closing:
             return ()
-        requests = [one for one in self._free_requests() if not one.is_test and not one.reclaims]
+        requests = [one for one in self._free_requests() if not one.reclaims]
+        requests = [one for one in requests if not one.is_test or self._rivals.is_unclear(one)]
         requests.sort(key=lambda one: (bool(self._rivals.blocking(one)), one.waits))
         return distinct(one.lock.span for one in requests)[:WANTED_MAX]
 
@@ -315,6 +319,7 @@ class Keeper:
             return
         wanted, queued = self._to_want(), distinct(one.lock.span for one in self.table.requests if one.waits)
         queued = tuple(span for span in queued if span not in wanted)[:WANTED_MAX]
+        self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
         self._is_greedy, self._spent = bool(wanted) and not self._has_company() and shared.has_room(), held

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from qunfs.locks.claims import Claim
+from qunfs.locks.ranges import lock_in_the_way
 from qunfs.locks.table import Request
 
 SILENCE_S: Final = 20.0
@@ -52,7 +53,7 @@ class Probes:
         probe = self._probes[claim.name]
         if probe.number:
             return False
-        if not request.waits:
+        if not request.waits or lock_in_the_way(claim.held, request.lock.span) is None:
             return not is_confirmed(claim, request)
         return not claim.is_exact or now >= probe.alive + ASK_AGAIN_S
 

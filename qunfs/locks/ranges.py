@@ -1,14 +1,19 @@
 """Ranges of a file: *locks* as their owners have them, and *spans* as other lockers see them."""
 
+from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from enum import IntEnum
+from functools import partial
+from itertools import accumulate, groupby
 from typing import Final, NamedTuple
 
 from qunfs.objects import locks
-from qunfs.objects.locks import HOST_BYTES_MAX, excludes
+from qunfs.objects.locks import HELD_MAX, HOST_BYTES_MAX, excludes
 
 END: Final = locks.END
-"""Of a range that reaches as far as its file may ever grow."""
+"""A range with this end reaches as far as its file may ever grow."""
+_ROUGH: Final = b"*"
+"""A rough span has this in place of a host."""
 
 
 class Kind(IntEnum):
@@ -20,7 +25,7 @@ class Kind(IntEnum):
 
 
 class Span(NamedTuple):
-    """The last two are only for showing."""
+    """A span is a range in a claim.  The replicas keep its pid and host only so that others can show them."""
 
     kind: int
     start: int
@@ -28,6 +33,14 @@ class Span(NamedTuple):
     exclusive: bool
     pid: int = 0
     host: bytes = b""
+
+    @property
+    def is_rough(self) -> bool:
+        """A rough span stands for several locks, and may include free bytes between them."""
+        return self.host == _ROUGH
+
+    def roughened(self) -> "Span":
+        return self._replace(pid=0, host=_ROUGH)
 
 
 EVERYTHING: Final = Span(Kind.BOTH, 0, END, True)
@@ -113,3 +126,41 @@ def covers(spans: Sequence[Span], wanted: Span) -> bool:
 def in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
     """The first of another locker's spans that excludes the wanted one."""
     return next((span for span in spans if excludes(span, wanted)), None)
+
+
+def lock_in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
+    """Return the first span that excludes the wanted one and is not rough."""
+    return in_the_way((span for span in spans if not span.is_rough), wanted)
+
+
+def outline(locked: Sequence[Span], claimed: Sequence[Span], wanted: Sequence[Span]) -> tuple[Span, ...]:
+    """Cover any number of locked spans with as many as fit into a claim, and with nothing beyond the claimed ones.
+
+    Each span that other lockers have wanted gets a true answer: it is left free, or a lock in its way is shown.
+    If even that does not fit, the claim stays as it is, but rough.
+    """
+    obstacles = [in_the_way(locked, span) for span in wanted]
+    free = [span for span, obstacle in zip(wanted, obstacles, strict=True) if obstacle is None]
+    spans = [obstacle for obstacle in obstacles if obstacle is not None]
+    for _, alike in groupby(sorted(locked, key=lambda one: (_sort_of(one), one.start)), _sort_of):
+        spans += _joined(list(alike), claimed, free)
+    fewer = distinct(spans)
+    return fewer if len(fewer) <= HELD_MAX else distinct(span.roughened() for span in claimed)
+
+
+def _sort_of(span: Span) -> tuple[int, bool]:
+    return span.kind, span.exclusive
+
+
+def _joined(alike: Sequence[Span], claimed: Sequence[Span], free: Sequence[Span]) -> Iterator[Span]:
+    """Join spans, which are sorted by their starts, as far as the result is claimed and blocks no free span."""
+
+    def is_too_wide(first: Span, end: int) -> bool:
+        span = first._replace(end=end)
+        return not covers(claimed, span) or in_the_way(free, span) is not None
+
+    ends, at = list(accumulate((span.end for span in alike), max)), 0
+    while at < len(alike):
+        after = bisect_left(ends, True, at + 1, key=partial(is_too_wide, alike[at]))
+        yield alike[at] if after == at + 1 else alike[at]._replace(end=ends[after - 1]).roughened()
+        at = after

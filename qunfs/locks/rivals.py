@@ -6,12 +6,13 @@ from typing import Final
 from qunfs.locks.claims import Claim
 from qunfs.locks.errors import NoLocks
 from qunfs.locks.probes import Probes, is_confirmed
-from qunfs.locks.ranges import Kind, Lock, Span, in_the_way
+from qunfs.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
 from qunfs.locks.table import Request, Table
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX
 
 _FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
 _TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
+_TOO_ROUGH: Final = f"another mount or server has over {HELD_MAX} ranges of the file locked, and cannot show this one"
 
 
 class Rivals:
@@ -32,16 +33,33 @@ class Rivals:
             return list(self.claims)
         return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
 
+    def wanted(self) -> list[Span]:
+        return [span for claim in self.claims for span in claim.wanted]
+
+    def is_unclear(self, request: Request) -> bool:
+        """Return whether rough spans, and no others, are in a request's way, and its span can be shown to them."""
+        blockers = [] if self.leave_no_room else self.blocking(request)
+        return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
+
+    def ask_anew(self, spans: Sequence[Span]) -> None:
+        """These spans are about to be wanted.  A rough claim has given its earlier answers without knowing them."""
+        for request in self._table.requests:
+            if request.lock.span in spans and self.is_unclear(request):
+                request.questions.clear()
+
     def judge(self, request: Request, own: Claim | None) -> None:
         """End a request that cannot be granted, or a test."""
         blockers, span = self.blocking(request), request.lock.span
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
+        obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
         request.is_blocked |= any(claim.is_exact for claim in blockers)
         if self.leave_no_room and not request.is_test:
             if len(confirmed) == len(blockers):
                 self._table.end(request, error=NoLocks(_FULL))
-        elif confirmed and not request.waits:
-            self._table.end(request, _as_lock(request.lock.obj, in_the_way(confirmed[0].held, span) or span))
+        elif obstacle is not None and not request.waits:
+            self._table.end(request, _as_lock(request.lock.obj, obstacle))
+        elif blockers and obstacle is None and len(confirmed) == len(blockers):
+            self._table.end(request, error=NoLocks(_TOO_ROUGH))
         elif not blockers and request.is_test:
             self._table.end(request)
         elif not blockers and own is not None and span in own.wanted:

@@ -97,6 +97,22 @@ def test_random_work_is_like_an_array_of_bytes_here_at_once_and_elsewhere_after_
     assert queued
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be two users")
+@pytest.mark.parametrize(("locker", "is_queued"), [(0, False), (1000, True)])
+def test_a_lock_ends_write_back_only_for_its_own_user(holder, here, locker, is_queued):
+    (here / "pid").touch()
+    with opened(here, os.O_RDONLY) as directory:
+        os.seteuid(locker)
+        try:
+            fd = os.open("pid", os.O_RDONLY, dir_fd=directory)
+        finally:
+            os.seteuid(0)
+    with open(fd, "rb") as pid:
+        fcntl.flock(pid, fcntl.LOCK_EX)
+        replace_conf(here)
+        assert bool(carried(holder)) == is_queued
+
+
 def test_unmounting_stores_what_was_closed(holder, other, here):
     text = replace_conf(here)
     holder.umount()

@@ -1,6 +1,8 @@
 """Programs that the tests run on mounts: ``python holder.py WHAT PATH [COUNT]``.  They import nothing of qunfs."""
 
+import ctypes
 import fcntl
+import mmap
 import os
 import sqlite3
 import sys
@@ -43,6 +45,17 @@ def wait(path):
     fcntl.lockf(fd, fcntl.LOCK_EX)
     print("locked", flush=True)
     sys.stdin.read()
+
+
+def peek(path, data, offset):
+    """Map a file beyond its end, wait for a line, and print a byte of the mapping under the lock."""
+    libc, fd, size = ctypes.CDLL(None), os.open(data, os.O_RDONLY), ctypes.c_size_t(int(offset) + 1)
+    libc.mmap.restype = ctypes.c_void_p
+    address = libc.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, fd, ctypes.c_long(0))
+    print("mapped", flush=True)
+    sys.stdin.readline()
+    fcntl.flock(os.open(path, os.O_RDWR), fcntl.LOCK_EX)
+    sys.stdout.buffer.write(ctypes.string_at(address + int(offset), 1))
 
 
 if __name__ == "__main__":

@@ -1,8 +1,10 @@
 """Locks between real mounts."""
 
 import contextlib
+import ctypes
 import errno
 import fcntl
+import json
 import mmap
 import os
 import signal
@@ -253,6 +255,56 @@ def test_record_locks_within_a_mount_that_is_alone(paths):
         ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 0, 6)
         with opened(paths[1]) as far:
             assert ofd(far, fcntl.F_OFD_GETLK, fcntl.F_RDLCK) == (fcntl.F_WRLCK, 0, 6)
+
+
+def test_many_ranges_block_no_free_bytes(machines, paths):
+    with opened(paths[0]) as fd, opened(paths[1]) as other:
+        for at in range(0, 400, 2):
+            ofd(fd, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, at, 1)
+        (row,) = json.loads(run(*QUNFS, "locks", machines.cluster.directory, f"/{paths[0].name}", "--json"))["locks"]
+        assert (row["state"], row["start"], row["end"], row["nfs_client"]) == ("claimed", 0, 399, None)
+        assert ofd(other, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, 101, 1)[0] == fcntl.F_UNLCK
+        assert ofd(other, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, 200, 1) == (fcntl.F_WRLCK, 200, 1)
+        ofd(other, fcntl.F_OFD_SETLKW, fcntl.F_WRLCK, 301, 1)
+        with refused(errno.EAGAIN):
+            ofd(other, fcntl.F_OFD_SETLK, fcntl.F_WRLCK, 302, 1)
+
+
+def is_cached(fd):
+    """Return whether the kernel has a file's first page, without reading it."""
+    with mmap.mmap(fd, 1, access=mmap.ACCESS_COPY) as pages:
+        resident = ctypes.c_ubyte()
+        address = ctypes.c_void_p(ctypes.addressof(ctypes.c_char.from_buffer(pages)))
+        assert ctypes.CDLL(None).mincore(address, ctypes.c_size_t(1), ctypes.byref(resident)) == 0
+        return bool(resident.value & 1)
+
+
+def test_open_files_that_have_not_changed_keep_their_pages(paths):
+    names = ("kept", "chmodded", "written")
+    for name in names:
+        paths[0].with_name(name).write_bytes(b"old")
+    with contextlib.ExitStack() as stack:
+        readers = [stack.enter_context(opened(paths[1].with_name(name), os.O_RDONLY)) for name in names]
+        assert [os.pread(one, 3, 0) for one in readers] == [b"old"] * 3
+        fd, other = [stack.enter_context(opened(path)) for path in paths]
+        paths[0].with_name("chmodded").chmod(0o640)
+        paths[0].with_name("written").write_bytes(b"new")
+        for one in (other, fd, other):
+            fcntl.flock(one, fcntl.LOCK_EX)
+            fcntl.flock(one, fcntl.LOCK_UN)
+        assert [is_cached(one) for one in readers] == [True, True, False]
+
+
+def test_a_mapping_of_a_file_that_was_never_read_reaches_its_new_end(paths):
+    """The kernel asks for nothing before it sends SIGBUS, so a lock must ask about files without pages too."""
+    data = [path.with_name("grown") for path in paths]
+    data[0].touch()
+    with start("peek", paths[1], data[1], 9000) as program:
+        assert program.stdout.readline() == b"mapped\n"
+        with opened(paths[0]) as fd:
+            fcntl.flock(fd, fcntl.LOCK_EX)
+            data[0].write_bytes(bytes(9000) + b"!")
+        assert program.communicate(b"\n", PATIENCE_S)[0] == b"!"
 
 
 def test_the_kernel_keeps_locks_of_directories_to_itself(both):

@@ -4,7 +4,9 @@ from unittest.mock import ANY
 
 from qunfs.daemons import upkeep_run
 from qunfs.fsck import ending
+from qunfs.locks import ranges
 from qunfs.locks.keeper import Keeper
+from qunfs.locks.rivals import Rivals
 from qunfs.objects import attributes, checking, locks, nameless
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
@@ -234,3 +236,36 @@ def everybody_locks_a_final_file() -> None:
 def queued_removals_count() -> None:
     """The same, if both have removed the file."""
     replace(Gathering.afterwards, lambda _self, _obj, action: action())
+
+
+MANY = "tests/locks/test_many_ranges.py"
+
+
+@mutant(
+    "9: many ranges leave free what others want", WHERE, f"{MANY}::test_free_bytes_can_be_locked_with_one_question_each"
+)
+def outlines_ignore_what_others_want() -> None:
+    """Free bytes between many locks cannot be locked."""
+    returns(Rivals.wanted, [])
+
+
+@mutant("9: and stay within the claim", WHERE, f"{MANY}::test_free_bytes_can_be_locked_with_one_question_each")
+def outlines_grow() -> None:
+    """A holder publishes bytes that it has given away, and loses all its locks."""
+    returns(ranges.covers, True, inside=ranges._joined)
+
+
+@mutant(
+    "9: a rough span refuses nobody",
+    WHERE,
+    f"{MANY}::test_a_claim_that_cannot_be_cut_further_gives_enolck_until_there_are_few_locks",
+)
+def rough_spans_count_as_locks() -> None:
+    """A free byte gives EAGAIN, and a wait for it does not end."""
+    replace(ranges.lock_in_the_way, ranges.in_the_way)
+
+
+@mutant("9: a test asks again once its span is wanted", WHERE, f"{MANY}::test_a_test_gets_the_true_answer")
+def tests_go_by_the_first_answer() -> None:
+    """F_GETLK gives ENOLCK although the holder could have told."""
+    returns(Rivals.ask_anew, None)
