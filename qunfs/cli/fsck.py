@@ -43,7 +43,8 @@ def fsck(
     Names, link counts, directories and their order, objects that no name leads to: all of it is read through quorums,
     and looked at again before it is called a fault, so that mounts may go on working meanwhile.  Replicas that are
     behind are normal, and are listed; one that contradicts the others is a fault.  Local contents are those of
-    the client that this runs as, while nobody mounts with it.  Of replicated contents it counts the copies.
+    the client that this runs as, while nobody mounts with it.  Of replicated contents it counts the copies.  It
+    lists the files that have lost bytes, which are no faults.
 
     With --repair: names of nothing go, counts and directories are set right, what has no name gets one in
     /lost+found, contents without a file are moved aside to PATH/lost+found, and replicas that are asked first but
@@ -58,6 +59,7 @@ def fsck(
     (one line says why, or a traceback), 2 wrong usage, 130 interrupted (what was repaired by then stays repaired).
     """
     from qunfs import cluster
+    from qunfs.admin import lost_bytes
     from qunfs.admin.credentials import superuser_of
     from qunfs.base.paths import absolute
 
@@ -67,7 +69,8 @@ def fsck(
         folder = loaded.contents_directory(principal.name) if contents is None else absolute(contents)
         report = finished(_run(loaded, principal.name, folder, repair, wait, show))
     with working(EXIT_NOT_DONE):  # the exit code of an error that nobody catches would say that all is repaired
-        report.notes += litter_lines(loaded, report.litter)
+        lost_bytes.remember(loaded, report.lost_bytes)
+        report.notes += [*litter_lines(loaded, report.litter), *lost_bytes.lines(report.lost_bytes)]
         if as_json:
             print(json.dumps(as_object(report) | {"litter": litter_objects(loaded, report.litter)}, indent=2))
         else:
@@ -101,6 +104,8 @@ def as_object(report: "Report") -> dict[str, Any]:
     """The report for programs."""
     import dataclasses
 
+    from qunfs.admin import lost_bytes
+
     faults = [
         {
             "kind": fault.kind.value,
@@ -120,6 +125,7 @@ def as_object(report: "Report") -> dict[str, Any]:
         "faults": faults,
         "left": report.left,
         "unseen": report.unseen,
+        "lost_bytes": lost_bytes.as_objects(report.lost_bytes),
         "notes": report.notes,
         "replicas": [dataclasses.asdict(state) for state in report.replicas],
     }

@@ -25,7 +25,8 @@ def status(
     within three seconds counts as silent.  It names replicas that cannot reach each other.  If mounts or replicas have
     seen something that speaks against a replica, it says what, since when, and whether that is proof of a lie or may
     have an honest reason.  It shows what each replica holds, and the space that it takes.  With replicated contents it
-    also shows the block servers, quotas, the last scrub and the mounts of other machines.
+    also shows the block servers, quotas, the last scrub and the mounts of other machines.  It lists the files in which
+    fsck or upkeep on this machine has found a note of lost bytes, as long as they have it.
 
     \b
     Example:

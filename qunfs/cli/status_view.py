@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from qunfs import cluster
-from qunfs.admin import clocks, links, unsent
+from qunfs.admin import clocks, links, lost_bytes, unsent
 from qunfs.admin.cluster_status import NOT_RUNNING, ClusterStatus, Row, faults_left, what_is_missing
 from qunfs.admin.disks import full_disks
 from qunfs.admin.litter import litter_objects, littering, littering_lines
@@ -52,6 +52,9 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = mounts.running_and_abandoned(loaded)
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), status.rows()
+    noted = lost_bytes.remembered(loaded)
+    if noted and waiting is None:
+        noted = lost_bytes.still_noted(loaded, client, noted)
     if as_json:
         told = {
             "directory": str(loaded.directory),
@@ -67,6 +70,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
             "litter": litter_objects(loaded, litter),
+            "lost_bytes": lost_bytes.as_objects(noted),
             "file_version": newest(status),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
@@ -85,6 +89,8 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         contents.tell_of_blocks()
         contents.tell_of_mounts()
     _tell_of_mounts(loaded, records, abandoned, waiting)
+    for text in lost_bytes.lines(noted, lost_bytes.FILES_SHOWN):
+        tell_whole(text)
     for text in (*accusations(suspected), *littering_lines(loaded, litter)):
         print(text)
 

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 import trio
 
 from qunfs import cluster
+from qunfs.admin import lost_bytes
 from qunfs.admin.asking import answers_of
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.contents import post_scrub, surveying
@@ -28,6 +29,7 @@ from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.fsck.ending import end_nameless
+from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.calls import query_call
@@ -75,7 +77,9 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
             surveying(core, client, lambda _: None) as survey,
         ):
             trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
-            for line in litter_lines(loaded, survey.litter):
+            noted = await survey.noted_files(FINDINGS_MAX)
+            lost_bytes.remember(loaded, noted)
+            for line in (*litter_lines(loaded, survey.litter), *lost_bytes.lines(noted, lost_bytes.FILES_SHOWN)):
                 log.warning("%s", line)
             return trouble
 

@@ -51,6 +51,9 @@ class Check:
             await census.litter.mistyped(walk.mistyped, census.answering)
             report.litter = census.litter.by_client()
             report.directories, report.files, report.entries = book.counts()
+            report.lost_bytes = book.noted_files(FINDINGS_MAX)
+            if len(report.lost_bytes) == FINDINGS_MAX:
+                report.notes.append(f"only {FINDINGS_MAX} files with lost bytes are listed: check again afterwards")
             await self._check_namespace(book, census, report)
             await self._check_contents(book, report)
             await self._compare_replicas(book, census, report)

@@ -5,6 +5,7 @@ from enum import StrEnum
 from typing import Final
 
 from qunfs.scan.census import ReplicaState as ReplicaState
+from qunfs.scan.noted import NotedFile
 
 FINDINGS_MAX: Final = 10_000
 """Faults of one kind that one check goes into: what a person or program reads, and memory holds.  The next check goes
@@ -91,6 +92,8 @@ class Report:
     """Objects of which some replicas have a newer version than a quorum shows."""
     litter: dict[int, int] = field(default_factory=dict)
     """By a client's number, how many objects it has littered at least."""
+    lost_bytes: list[NotedFile] = field(default_factory=list)
+    """These files are no faults: the namespace is sound, and only their users can say what is to become of them."""
 
     @property
     def left(self) -> int:

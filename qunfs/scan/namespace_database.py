@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from qunfs.nfs.types import fattr3
 from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.state import Attributes, DirectoryHeader, Entry
+from qunfs.scan.noted import NotedFile
 
 CACHE_KIB: Final = 64 * 1024
 """What the database holds in memory; the rest lies in a temporary file that goes away with the process."""
@@ -24,7 +25,7 @@ _LISTED_TOGETHER: Final = 1024
 _SCHEMA: Final = """
 CREATE TABLE object (
     id INTEGER PRIMARY KEY, residue INTEGER NOT NULL, directory INTEGER NOT NULL, state INTEGER NOT NULL DEFAULT 0,
-    via INTEGER NOT NULL, type INTEGER, nlink INTEGER, size INTEGER, ctime INTEGER, store BLOB,
+    via INTEGER NOT NULL, type INTEGER, nlink INTEGER, size INTEGER, ctime INTEGER, store BLOB, loss INTEGER,
     parent INTEGER, next_cookie INTEGER, entries INTEGER, torn INTEGER NOT NULL DEFAULT 0);
 CREATE INDEX pending ON object (directory, residue) WHERE state = 0;
 CREATE TABLE entry (
@@ -125,8 +126,8 @@ class Book:
         """A file of any type but directory."""
         seen = (attributes.type, attributes.nlink, signed(attributes.size), attributes.ctime, attributes.store)
         self._db.execute(
-            "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ? WHERE id = ?",
-            (*seen, obj),
+            "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ? WHERE id = ?",
+            (*seen, attributes.loss, obj),
         )
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
@@ -165,6 +166,11 @@ class Book:
         """How many directories and other objects there are, and entries."""
         objects = "SELECT count(*) FROM object WHERE state = 1 AND directory = ?"
         return self.number(objects, True), self.number(objects, False), self.number("SELECT count(*) FROM entry")
+
+    def noted_files(self, most: int) -> list[NotedFile]:
+        """Return at most so many of the files that carry a note of lost bytes, sorted by path."""
+        rows = self.rows("SELECT id, loss FROM object WHERE loss LIMIT ?", most)
+        return sorted((NotedFile(obj, self.path(obj), loss) for obj, loss in rows), key=lambda file: file.path)
 
     def path(self, obj: int) -> str:
         """A path of an object, if names lead to it from the root; from the nearest nameless directory otherwise."""

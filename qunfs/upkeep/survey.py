@@ -24,6 +24,7 @@ from qunfs.scan.census import Census
 from qunfs.scan.histories import TOGETHER, histories_of, is_at_rest
 from qunfs.scan.lagging import settle as settle_object
 from qunfs.scan.litter import SAMPLE
+from qunfs.scan.noted import NotedFile
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
 from qunfs.upkeep.holders import READ_TOGETHER, Holders
 from qunfs.upkeep.inventory import Inventory
@@ -52,6 +53,7 @@ class Survey:
     """By a client's number, how many objects it has littered at least."""
     absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
     """The removed objects that replicas still list."""
+    _has_seen_loss: bool = False
     _mistyped: list[int] = field(default_factory=list)
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
@@ -96,8 +98,17 @@ class Survey:
     async def paths(self, objects: Sequence[int]) -> list[str]:
         """A path of each file, fit for a terminal."""
         if objects:
-            await Walk(self.core, self.inventory, self.holders.quorums.n, self._say).from_root()
+            await self._walk()
         return [self.inventory.path(obj) for obj in objects]
+
+    async def noted_files(self, most: int) -> list[NotedFile]:
+        """Return the files with a note of lost bytes.  The tree is walked only if :meth:`find_blocks` has seen one."""
+        if self._has_seen_loss:
+            await self._walk()
+        return self.inventory.noted_files(most)
+
+    async def _walk(self) -> None:
+        await Walk(self.core, self.inventory, self.holders.quorums.n, self._say).from_root()
 
     async def _require_no_load(self) -> None:
         (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
@@ -138,6 +149,7 @@ class Survey:
         self.progress(text, 0, 0)
 
     def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
+        self._has_seen_loss |= bool(attributes.loss)
         if root:
             self.inventory.take_root(obj, root)
         elif attributes.store != REPLICATED and attributes.store and attributes.size:
