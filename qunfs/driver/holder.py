@@ -62,6 +62,10 @@ class HoldingClient(QuClient):
             self._wake_pump_by(due)
         return answer
 
+    def is_queued(self, obj: int) -> bool:
+        """Whether an update of an object waits for write-back."""
+        return obj in self.holder.backlog.last_of
+
     def lacks(self, directory: int, name: bytes, credentials: Credentials) -> bool:
         """Whether a LOOKUP is known to find nothing."""
         holder = self.holder

@@ -19,7 +19,6 @@ from qunfs.nfs.types import CREATE3res, createmode3, fattr3, ftype3, nfsstat3, s
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import check
 from qunfs.vfs.files import Files
-from qunfs.vfs.moving import outlast_belief
 from qunfs.vfs.name_cache import ABSENT
 
 _RENAME_FLAGS: Final = pyfuse3.RENAME_NOREPLACE | pyfuse3.RENAME_EXCHANGE
@@ -200,8 +199,6 @@ class NamespaceUpdates:
             self._bound(*source, result.replaced, asked)
         elif result.moved != result.replaced:
             self._caches.lost_link(result.replaced, result.replaced_attributes, asked)
-        if not self._files.gathering.is_unsent(result.moved):  # otherwise others see it late anyway
-            await outlast_belief(result)
 
     def _require_path(self, ctx: pyfuse3.RequestContext, *directories: int) -> Awaitable[None]:
         return self._paths.require(self._credentials.of(ctx), ctx.pid, *directories)

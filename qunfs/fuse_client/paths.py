@@ -26,6 +26,7 @@ from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.fuse_client.places import SLACK_S, Place, Places
 from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
+from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
 from qunfs.objects.ids import ROOT, is_directory, is_file
@@ -33,7 +34,6 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import GONE
 from qunfs.vfs.files import Files
-from qunfs.vfs.moving import BELIEF_S
 from qunfs.vfs.open_file import SUPERUSER
 
 P = ParamSpec("P")

@@ -13,11 +13,11 @@ from typing import Final
 from qunfs.fuse_client.ahead import Ahead
 from qunfs.fuse_client.pages import LATELY_S, Pages, named
 from qunfs.fuse_client.paths import Paths, together
+from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import READDIR3res
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import Files
-from qunfs.vfs.moving import BELIEF_S
 
 DIRECTORIES_MAX: Final = 1024
 ENTRIES_MAX: Final = 65_536

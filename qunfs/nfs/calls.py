@@ -6,6 +6,7 @@ from typing import Any, Final, Self
 
 from msgpack import unpackb
 
+from qunfs.nfs.beliefs import Beliefs
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
@@ -153,6 +154,9 @@ class Procedures:
         """Whether the core could send an update of an object without asking for its histories first."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
         """How far away the replicas are."""
+        self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
+        """Whether an update of an object waits for write-back.  Others see it late, so no belief is outlasted."""
+        self._beliefs = Beliefs()
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""
         self._receipt: tuple[bytes, int] | None = None
@@ -183,6 +187,11 @@ class Procedures:
             return refusal
         (first,) = await self._query_all([query_call(cred, receipts.FIND, directory, self._receipt)])
         return parse_answer(first.value) if first.value else refusal
+
+    async def _named(self, directory: int, name: bytes, obj: int, reply: Reply) -> None:
+        """Finish an update that has given a name to an object."""
+        if not self._is_queued(obj):
+            await self._beliefs.outlast_type(directory, name, reply.attributes(obj))
 
     def _new_id(self, parent: int, is_directory: bool) -> tuple[int, bytes]:
         """An id and its nonce.  Files and the first few directories share their parent's preferred quorum."""

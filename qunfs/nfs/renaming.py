@@ -76,6 +76,7 @@ class RenameProcedures(Procedures):
 
         ``hint`` and ``to_hint``: the ids that the caller believes the names are bound to (``to_hint`` 0: to none).
         ``before_naming`` is called with each object that is about to get a new name, and whether that is another's.
+        It takes 55 ms longer if a directory moves or a name gets another type: see :mod:`qunfs.nfs.beliefs`.
         """
         move = _Move(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
@@ -83,11 +84,24 @@ class RenameProcedures(Procedures):
             return RENAME3res(refused)
         for _ in range(ATTEMPTS):
             reply = await self._attempt(cred, move)
+            if reply.ok:
+                await self._outlast_beliefs(move, reply)
             if reply.status is not nfsstat3.RETRY:
                 return _renamed(reply, move)
             if reply.result is not None:
                 move.moved, move.replaced = reply.result
         return RENAME3res(nfsstat3.NFS3ERR_JUKEBOX)
+
+    async def _outlast_beliefs(self, move: _Move, reply: Reply) -> None:
+        """Return when no mount goes by what the two names were before."""
+        moved, replaced = reply.result
+        self._beliefs.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
+        self._beliefs.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))
+        if (is_directory(moved) or is_directory(replaced)) and not self._is_queued(moved):
+            await self._beliefs.outlast_path()
+        await self._named(move.to_dir, move.to_name, moved, reply)
+        if move.flags == RENAME_EXCHANGE:
+            await self._named(move.from_dir, move.from_name, replaced, reply)
 
     async def _attempt(self, cred: Credentials, move: _Move) -> Reply:
         if move.moved is None or move.replaced is None:

@@ -20,7 +20,6 @@ from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
 from qunfs.objects.rename import HIDDEN
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.moving import outlast_belief
 
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
@@ -175,7 +174,6 @@ class Updates:
 
         got = await service.rename(grant.credentials, grant.obj, name, to_dir, to_name, before_naming=before_naming)
         self._data.lost_link(got.replaced_attributes)
-        await outlast_belief(got)
         status = got.unfit or got.status  # clients hand it to rename(2) as it is
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
 

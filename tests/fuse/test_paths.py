@@ -15,6 +15,7 @@ from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.places import SLACK_S, Places
 from qunfs.fuse_client.purposes import Purpose
+from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -22,7 +23,6 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
-from qunfs.vfs.moving import BELIEF_S
 from qunfs.vfs.name_cache import NameCache
 from tests.fuse.namespace import SERVERS, new_core
 
