@@ -63,7 +63,7 @@ def left_in(folder: Path) -> str | None:
 
 def last_words(folder: Path) -> str | None:
     """What to tell whoever has just ended the mount of a folder; None if the replicas have all that it acknowledged."""
-    from qunfs.vfs.refused import take_refused
+    from qunfs.vfs.write_errors import take_refused
 
     left = left_in(folder)
     if count := take_refused(folder):

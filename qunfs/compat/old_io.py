@@ -105,9 +105,8 @@ class FileIO:
     fetch_and_read = _of_layer(FileLayer.read)
     resize = truncate = _of_layer(FileLayer.truncate)  # today's AttributeWriter calls the second
     set_with_changes = _of_layer(FileLayer.set_with_changes)
-    flush = _of_layer(FileLayer.report)
+    flush = _of_layer(FileLayer.commit)
     fsync = _of_layer(FileLayer.fsync)
-    sync = _of_layer(FileLayer.sync)
     release = _of_layer(FileLayer.release)
     close = _of_layer(FileLayer.close)
 
@@ -118,6 +117,10 @@ class FileIO:
     @on_lost_writes.setter
     def on_lost_writes(self, call: Callable[[], None] | None) -> None:
         self._local.on_lost_writes = call
+
+    async def sync(self, file: OpenFile) -> None:
+        with _old_errors():
+            await self._layer.commit(file, durable=True)
 
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
         return self._layer.opened_new(attributes, credentials, flags)
@@ -133,7 +136,7 @@ class FileIO:
                 return end.value
 
     async def make_room(self, file: OpenFile) -> None:
-        await self._contents.prepare_write(Handle(file, file.opener))
+        await self._contents.prepare_write(file, 0)
 
     def write(self, handle: Handle, offset: int, data: bytes) -> Any:
         file = handle.file
@@ -178,7 +181,7 @@ class ReplicatedIO(FileIO):
         return self._layer.outdated(file.object) is not None
 
     def tell_loss(self, file: OpenFile) -> None:
-        self._contents.tell_loss(file)
+        self._layer._check(Handle(file, file.opener, seen=self._layer._errors.count))
 
 
 class Roots(roots.Roots):
@@ -226,7 +229,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
         "root_ctime": _field_of("replicated", "root_ctime"),
         "rebases": _field_of("replicated", "rebases", 0),
-        "has_lost_writes": _field_of("replicated", "has_lost_writes", False),
+        "has_lost_writes": False,
         "writers": frozenset(),  # only a mount had any, and it hands out no files
         "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
         "drop_descriptor": lambda file: file.local.close(),

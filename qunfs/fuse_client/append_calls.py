@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from qunfs.fuse_client.purposes import call_of, read_proc
-from qunfs.vfs.appending import NEXT_PART_S
+from qunfs.vfs.open_file import NEXT_PART_S
 
 _PAGES_MAX: Final = 256
 """Of a request."""

@@ -11,7 +11,6 @@ from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.set_id import SET_ID, SetIdBits
-from qunfs.vfs.appending import note_append
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 
@@ -90,7 +89,7 @@ class Descriptors:
     async def _synced(self, handle: Handle, writing: Coroutine[Any, Any, int]) -> int:
         """RWF_DSYNC or RWF_SYNC.  Only after a write through its pages does the kernel send an fsync itself."""
         written = await writing
-        note_append(handle.file, False)
+        handle.file.note_append(False)
         with self._kernel.waiting(handle):
             await self._layer.fsync(handle)
         return written
@@ -105,7 +104,7 @@ class Descriptors:
         return self._layer.flush(handle)
 
     async def fsync(self, fh: int) -> None:
-        note_append(self._handles[fh].file, False)  # the kernel keeps an fsync apart from writes
+        self._handles[fh].file.note_append(False)  # the kernel keeps an fsync apart from writes
         with interruptible(current.thread, True):
             await self._layer.fsync(self._handles[fh])
 

@@ -24,7 +24,6 @@ from qunfs.base.recent import remember
 from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.kernel_caches import KernelCaches, Size
-from qunfs.vfs.appending import note_append
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
@@ -141,7 +140,7 @@ class KernelPages:
         waits = appended is not None and appended < offset + size
         follows = waits and offset <= (appended or 0)
         if waits and had.part is not None and had.part.size < FULL_BYTES:
-            note_append(handle.file, False)  # nearly always its call is whole, and may need this page to return
+            handle.file.note_append(False)  # nearly always its call is whole, and may need this page to return
         had.followers += follows
         try:
             data = await self._layer.read(handle, offset, size)
@@ -174,7 +173,7 @@ class KernelPages:
             had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
             with self._kernel.waiting(handle):
                 if len(data) < FULL_BYTES:  # or the next read would commit, with its page locked
-                    note_append(file, False)
+                    file.note_append(False)
                     await self._layer.catch_up(file)
                 await self._drop(file)
         return written
@@ -187,7 +186,7 @@ class KernelPages:
         state.has_returned = part.has_returned
         if last is None or not part.may_continue(last):
             is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
-            note_append(file, False)
+            file.note_append(False)
             if is_awaited:
                 with self._kernel.waiting(handle):
                     await self._layer.catch_up(file)
@@ -205,4 +204,4 @@ class KernelPages:
         if thread and file.replicated is not None and file.replicated.halved is not None:
             part = self._kernel.size_of(file.object).part
             if part is not None and part.thread == thread:
-                note_append(file, False)
+                file.note_append(False)

@@ -53,7 +53,7 @@ class MountLocks:
         if keeper is None:
             return False
         if kind == fcntl.F_UNLCK:
-            return not file.dirty and file.lost is None and keeper.unlock_at_once(lock)
+            return self._locks.has_nothing_to_tell(file) and keeper.unlock_at_once(lock)
         if not keeper.take_at_once(lock, who):
             return False
         self.owners.setdefault(lock.obj, {})[owner] = current.fh

@@ -206,6 +206,7 @@ class _Session:
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
                     nursery.start_soon(interrupts.watch, self._give_up, options.patience)
                     nursery.start_soon(self._operations.ahead.run)
+                    nursery.start_soon(self._operations.commit_regularly)
                     nursery.start_soon(self._announce, on_ready)
                     await pyfuse3.main(max_tasks=_TASKS_MAX)
                 self._ended.set()

@@ -116,6 +116,7 @@ class QunfsOperations(pyfuse3.Operations):
         self._last_lookup = LastLookup(self._cache.now)
 
         self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
+        self.commit_regularly: Final = self._layer.commit_regularly
         self._pages = KernelPages(kernel, files, self._layer)
         set_id = SetIdBits(service, files, self._layer, credentials)
         self._descriptors = Descriptors(

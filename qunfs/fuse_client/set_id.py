@@ -42,7 +42,7 @@ class SetIdBits:
                 if mode == known.mode:
                     return
                 if file.removed:
-                    file.attributes = known._replace(mode=mode)
+                    file.set_attributes(known._replace(mode=mode))
                 else:
                     status, wcc = await self._service.setattr(
                         handle.credentials, file.object, sattr3(mode=mode), known.ctime

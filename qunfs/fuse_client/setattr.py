@@ -163,7 +163,7 @@ def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: i
     gives_away = new.uid not in (None, old.uid) or (new.gid not in (None, old.gid) and new.gid not in own_groups)
     if (not owner and (new.mode, new.uid, new.gid) != (None, None, None)) or (not superuser and gives_away):
         raise pyfuse3.FUSEError(errno.EPERM)
-    file.attributes = old._replace(
+    changed = old._replace(
         mode=old.mode if new.mode is None else new.mode,
         uid=old.uid if new.uid is None else new.uid,
         gid=old.gid if new.gid is None else new.gid,
@@ -171,8 +171,7 @@ def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: i
         mtime=_time(new.mtime, old.mtime, now_ns),
         ctime=max(old.ctime + 1, now_ns),
     )
-    if new.mtime is not None:
-        file.dirty = False  # nobody is left to be told about writes; this time stands
+    file.set_attributes(changed, has_mtime=new.mtime is not None)
 
 
 def _time(new: int | time_how | None, old: int, now_ns: int) -> int:

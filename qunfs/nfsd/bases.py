@@ -5,7 +5,6 @@ own clients, which have moved on and have written the same bytes again, and then
 """
 
 import math
-from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -14,6 +13,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.open_file import Basis, OpenFile
+from qunfs.vfs.write_errors import WriteErrors
 
 SHARED_S: Final = 60.0
 """How long a file's writes are made stable at once after some were dropped.  Or two servers could drop for ever."""
@@ -21,10 +21,10 @@ _SHARED_KEPT: Final = 4096
 
 
 class Bases:
-    """``on_lost_writes`` is called when writes are dropped that may have been acknowledged."""
+    """Writes that are dropped here count among the ``errors``, but leave the file whole: it has another writer's."""
 
-    def __init__(self, on_lost_writes: Callable[[], None]) -> None:
-        self._on_lost_writes = on_lost_writes
+    def __init__(self, errors: WriteErrors) -> None:
+        self._errors = errors
         self._shared_until: Recent[int, float] = Recent(_SHARED_KEPT)
 
     def is_shared(self, file: OpenFile) -> bool:
@@ -48,10 +48,9 @@ class Bases:
         basis, state.basis = state.basis, None
         if file.dirty:
             basis.is_dropped = True
-            state.draft.begin_at(state.draft.base)
-            file.settle(file.changes)
+            file.drop_writes()
             if not self.is_shared(file):
-                self._on_lost_writes()
+                self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_NOT_SYNC), ())
             self._shared_until.put(file.object, trio.current_time() + SHARED_S)
 
 

@@ -7,6 +7,7 @@ those are on the disk: contents that a power cut leaves shorter than their size 
 
 import contextlib
 import os
+import secrets
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Final
@@ -30,9 +31,9 @@ from qunfs.vfs.errors import GONE, StatusError, check
 from qunfs.vfs.files import Files
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.losses import Range, joined
 from qunfs.vfs.open_file import Basis, Handle, OpenFile
 from qunfs.vfs.replication import Replication
+from qunfs.vfs.write_errors import Range, joined
 
 REPORT_AFTER_S: Final = 2.0
 """When the replicas hear of writes that no COMMIT follows."""
@@ -69,11 +70,16 @@ class FileData:
         """With the time of the first such write."""
         self._written: dict[OpenFile, list[Range]] = {}
         """Where they have such writes."""
-        self._bases = Bases(self._change_verifier)
+        self._bases = Bases(self._files.errors)
         self._setting = Turns()
         """New writes wait for a SETATTR, whose guard a stream of them would never let hold."""
         self._failures = self._discards = 0
-        self.verifier = os.urandom(VERIFIER_BYTES)
+        self._first_verifier = secrets.randbits(8 * VERIFIER_BYTES - 1)
+
+    @property
+    def verifier(self) -> bytes:
+        """It changes with each loss of writes, so that clients send those again that they have not seen committed."""
+        return (self._first_verifier + self._files.errors.count).to_bytes(VERIFIER_BYTES)
 
     def statvfs(self) -> os.statvfs_result:
         """The room for contents."""
@@ -146,11 +152,11 @@ class FileData:
             await self._layer.write(handle, offset, data, begin)
         except EXPECTED as error:  # the client has told its program of success long ago
             if not _starts_over(error):
-                self._files.losses.note(file.object, error, [where])
-                await self._layer.note_loss(file.object, handle.credentials, error)
+                self._files.errors.add(file.object, error, [where], is_heard=True)
+                await self._layer.notes.leave(file.object, handle.credentials, error)
             raise
         if data:
-            self._files.losses.replaced(file.object, *where)
+            self._files.errors.make_up(file.object, [where])
             self._written[file] = joined([*self._written.get(file, ()), where])
         written, change, failures = self._now(file), file.changes, self._failures
         if stable:
@@ -280,7 +286,7 @@ class FileData:
     async def _make_stable(self, file: OpenFile) -> None:
         """Or drop what was written, if somebody else has changed the file."""
         try:
-            await self._layer.sync(file)
+            await self._layer.commit(file, durable=True)
         except EXPECTED as error:
             status = error.status if isinstance(error, StatusError) else None
             if status is nfsstat3.NFS3ERR_NOT_SYNC:
@@ -289,9 +295,9 @@ class FileData:
                 self._files.removed_elsewhere(file)
             else:
                 self._fail()
-                self._files.losses.note(file.object, error, self._written.get(file, ()))
+                self._files.errors.add(file.object, error, self._written.get(file, ()))
                 self._let_go(file)
-                await self._layer.note_loss(file.object, file.writer, error)
+                await self._layer.notes.leave(file.object, file.writer, error)
                 raise
         self._let_go(file)
         _require_present(file)
@@ -308,10 +314,6 @@ class FileData:
 
     def _fail(self) -> None:
         self._failures += 1
-        self._change_verifier()
-
-    def _change_verifier(self) -> None:
-        self.verifier = os.urandom(VERIFIER_BYTES)
 
 
 def _wcc(before: fattr3, expected: fattr3, after: fattr3) -> wcc_data:

@@ -6,6 +6,7 @@ Failures below it pass through as they are: OSError from a disk or the block ser
 from typing import Final
 
 from qunfs.nfs.types import nfsstat3
+from qunfs.protocol.model.errors import QunfsError
 
 GONE: Final = frozenset({nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_BADHANDLE})
 """How a service says that an object is no more."""
@@ -17,6 +18,10 @@ class StatusError(Exception):
     def __init__(self, status: nfsstat3) -> None:
         super().__init__(status.name)
         self.status = status
+
+
+FAILURES: Final = (StatusError, OSError, QunfsError)
+"""A call of the file layer may raise any of these."""
 
 
 def check(status: nfsstat3) -> None:

@@ -5,6 +5,7 @@ import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final, TypeVar
 
 from qunfs.base.recent import remember
@@ -19,10 +20,10 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.kernel import Kernel
-from qunfs.vfs.losses import Losses
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import OpenFile
 from qunfs.vfs.recovery import as_left
+from qunfs.vfs.write_errors import WriteErrors
 
 T = TypeVar("T")  # a name of the release
 
@@ -63,8 +64,8 @@ class Files:
         """Those whose contents this mount can use."""
         self._open: dict[int, OpenFile] = {}
         self._atimes: OrderedDict[int, int] = OrderedDict()
-        self.losses: Final = Losses()
-        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime, self.losses.forget]
+        self.errors: Final = WriteErrors(contents.syncing.failed)
+        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime, self.errors.forget]
         """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
         """Removed ones that the kernel may still ask for."""
@@ -93,17 +94,15 @@ class Files:
         file = self._open.get(obj)
         if file is None:
             file = self._open[obj] = self._revive(obj) if obj in self._held else OpenFile(obj)
-        file.users += 1
+        file.pin()
         return file
 
     def unpin(self, file: OpenFile) -> None:
         """One user less; the last one closes the contents."""
-        file.users -= 1
-        if file.users == 0:
+        if file.users == 1:  # This comes first, because closing the contents may fail.
             self._open.pop(file.object, None)
-            file.local.close()
-            if file.removed:
-                self._forget(file.object)
+        if file.unpin() and file.removed:
+            self._forget(file.object)
 
     @contextmanager
     def using(self, obj: int) -> Iterator[OpenFile]:
@@ -144,14 +143,11 @@ class Files:
             self._forget_refused()
         file = self._open.get(attributes.fileid)
         if file is not None:
-            if file.doubted:
-                file.attributes, file.removed, file.doubted = attributes, False, False
+            is_new = file.learn(attributes)
             if file.removed:
                 return
-            if file.attributes is None or attributes.ctime >= file.attributes.ctime:
-                file.attributes = attributes
-                if file.local.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
-                    file.catch_up()
+            if is_new and file.local.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
+                file.catch_up()
         if attributes.type is ftype3.NF3DIR and self._names is not None:
             self._names.saw(attributes, asked)
         self.cache.learn(attributes, asked)
@@ -169,7 +165,7 @@ class Files:
             self._uncache(obj)
             self.forgotten(obj)
             if obj in self._open:
-                self._open[obj].doubted = True
+                self._open[obj].doubt()
 
     def _uncache(self, obj: int) -> None:
         self.cache.forget(obj)
@@ -177,14 +173,12 @@ class Files:
             self._names.drop(obj)
 
     def drop_writes(self, file: OpenFile, why: str) -> None:
-        """Give up the uncommitted writes to a replicated file; its writers get EIO."""
-        if (state := file.replicated) is not None:
-            log.error("object %x: %s", file.object, why)
-            state.draft.begin_at(state.draft.base)
-            file.lose_writes(nfsstat3.NFS3ERR_IO)
-            self.losses.note(file.object, StatusError(nfsstat3.NFS3ERR_IO))
-            self.cache.forget(file.object)
-            self.kernel.misplaced(file)
+        """Give up a file's uncommitted writes, and record their loss."""
+        log.error("object %x: %s", file.object, why)
+        file.drop_writes()
+        self.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_IO))
+        self.cache.forget(file.object)
+        self.kernel.misplaced(file)
 
     def check(self, status: nfsstat3, obj: int) -> None:
         """Raise StatusError unless a procedure on an object succeeded; nothing is kept of one that is no more."""
@@ -215,7 +209,7 @@ class Files:
                 attributes = file.attributes
             if file.removed:
                 size = file.size
-                attributes = attributes._replace(size=size, used=_used(file, attributes, size))
+                attributes = attributes._replace(size=size, used=file.used(attributes, size))
             if file.dirty and self._has_contents(file, attributes):
                 attributes = _with_changes(file, attributes)
         if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
@@ -261,22 +255,11 @@ class Files:
             self._forget(obj)
             self._dispose(obj, self._contents.discard)
             return
-        if not file.removed:
-            if not file.local.loaded:
-                file.local.fd = self._contents.open(obj)
-            size = attributes.size if file.attributes is None else file.size
-            if file.replicated is not None and file.replicated.root_ctime is not None:
-                size = file.replicated.draft.size  # a newer size may be known, but not its root
-            if file.attributes is None or attributes.ctime >= file.attributes.ctime:
-                file.attributes = attributes
-            if not self._has_contents(file, file.attributes):  # nobody sees the old ones again
-                file.lose_contents()
-                size = file.attributes.size
-            file.attributes = file.attributes._replace(nlink=0, size=size, used=_used(file, file.attributes, size))
-            file.local.loaded = file.removed = True
-            if not attributes.nlink:
-                self.gathering.afterwards(obj, lambda: setattr(file, "is_removed_here", True))
-        file.doubted = False
+        is_news = not file.removed
+        fd = self._contents.open(obj) if is_news and not file.local.loaded else None
+        file.remove(attributes, partial(self._has_contents, file), fd)
+        if is_news and not attributes.nlink:
+            self.gathering.afterwards(obj, file.confirm_removal)
         self.detach(obj)
 
     def hold(self, obj: int, attributes: fattr3) -> None:
@@ -354,7 +337,14 @@ class Files:
             self._forget(obj)
 
     def removed_elsewhere(self, file: OpenFile) -> None:
-        """The service does not know an open file any more."""
+        """Another client has removed an open file.
+
+        It may have read the file first, as a log is compressed.  So writers hear of bytes that it could not see, unless
+        they are in a scratch file that they can read themselves.
+        """
+        if not file.removed and file.dirty and (file.has_appends or not file.can_be_mapped):
+            log.error("object %x: another client has removed it before its last writes were committed", file.object)
+            self.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_STALE))
         self.removed(file.object, file.known)
 
 
@@ -377,9 +367,4 @@ def _with_changes(file: OpenFile, attributes: fattr3) -> fattr3:
     mode = mode_once_written(attributes, file.writer)
     size = file.size
     ctime = max(attributes.ctime, file.mtime)
-    return attributes._replace(size=size, used=_used(file, attributes, size), mode=mode, mtime=file.mtime, ctime=ctime)
-
-
-def _used(file: OpenFile, attributes: fattr3, size: int) -> int:
-    """At most, with what is not committed."""
-    return size if file.replicated is None else min(size, attributes.used + file.replicated.draft.weight)
+    return attributes._replace(size=size, used=file.used(attributes, size), mode=mode, mtime=file.mtime, ctime=ctime)

@@ -26,7 +26,7 @@ from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.journal import NAME, JournalFile
 from qunfs.vfs.outbox import TOGETHER_S, Outbox
-from qunfs.vfs.refused import leave_refused, take_refused
+from qunfs.vfs.write_errors import leave_refused, take_refused
 
 T = TypeVar("T")
 

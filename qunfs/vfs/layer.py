@@ -1,13 +1,13 @@
 """What the FUSE and NFS front ends call for everything that touches contents, and the close-to-open rule.
 
-Opening a file asks for its attributes.  Writes go to the contents at once and make the file *dirty*; flush, fsync and
-release then tell the attribute object in one SETATTR (docs/internals/file-layer.md).
+Opening a file asks for its attributes.  A write makes the file dirty, and close, fsync or a new name commit it
+(commits.py).  If that commit fails, its caller gets the error and the file stays dirty.  If the last close fails too,
+the bytes are lost, and write_errors.py tells everybody who may count on them.
 """
 
 import logging
-import math
 import os
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext, suppress
 from typing import Any, Final
 
@@ -15,32 +15,27 @@ from qunfs.locks.errors import LockLost
 from qunfs.locks.locker import Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
-from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
+from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.announcing import Announcing
-from qunfs.vfs.appending import note_append, report_whole
+from qunfs.vfs.commits import Contents
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.errors import StatusError
+from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.files import Files, may_read, may_write
-from qunfs.vfs.interface import Contents
 from qunfs.vfs.local import LocalContents
 from qunfs.vfs.loss_notes import LossNotes
-from qunfs.vfs.losses import ALL, UNTOLD
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
-from qunfs.vfs.reports import Reports
 from qunfs.vfs.roots import is_behind, is_replicated, may_be_outdated
+from qunfs.vfs.syncing import regularly
 from qunfs.vfs.tails import forget_appends
-from qunfs.vfs.taking_over import TakingOver
+from qunfs.vfs.write_errors import ALL, UNCOMMITTED, leave_refused
 
 log = logging.getLogger(__name__)
 
-_FAILURES: Final = (StatusError, OSError, QunfsError)
-
 
 class FileLayer:
-    """Opens, reads, writes, truncates and reports the files of one mount or NFS server."""
+    """Opens, reads, writes, truncates and commits the files of one mount or NFS server."""
 
     def __init__(
         self,
@@ -58,56 +53,44 @@ class FileLayer:
         if that fails.
         """
         self._store, self._files, self._replication, self._revalidate = store, files, replication, revalidate
-        self._kernel, self._gathering = files.kernel, files.gathering
-        self._reports = reports = Reports(files, store.identity)
-        local = LocalContents(service, store, files, reports, on_lost_writes)
+        self._kernel, self._gathering, self._errors = files.kernel, files.gathering, files.errors
+        nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
+        self.notes: Final = LossNotes(service, files, nursery, unsaved)
+        local = LocalContents(service, store, files, self.notes, on_lost_writes)
         self._contents: Final[Contents] = (
             local
             if replication is None
-            else ReplicatedContents(service, store, files, reports, local, replication, self._is_locking)
+            else ReplicatedContents(service, store, files, self.notes, local, replication, self._is_locking)
         )
-        reports.contents = self._contents
-        self._gathering.tell_lost_writes(self._commit_refused, files.losses.has)
-        self._space = self._contents.space if isinstance(self._contents, ReplicatedContents) else None
-        if on_lost_writes is None:
-            store.syncing.report = self._report_local
+        self._gathering.tell_lost_writes(self._commit_refused, self._errors.has)
         self._writes_never_wait = replication is None and files.kernel.orders_writes
-        self._take_over_if_empty = TakingOver(store, files, self._contents, self._truncate).if_empty
-        nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
-        self._notes = LossNotes(service, files, nursery, unsaved)
-        self._announcing = announcing = Announcing(store, files, self, self._notes)
-        self.sync_all, self.watch_pages, self.note_loss = announcing.sync_all, announcing.watch_pages, self._notes.leave
-        self.before_naming, self.commit_mapped = announcing.before_naming, announcing.commit_mapped
+        self._mapped: set[OpenFile] = set()
+        """Pages of a mapping have come to these replicated files since they were opened."""
         self.locker: Locker | None = None
 
     def _is_locking(self, uid: int, obj: int) -> bool:
         return self.locker is not None and self.locker.guards(uid, obj)
 
     def _commit_refused(self, obj: int) -> None:
-        """A queued one.  Unless its blocks were refused, the file has another writer's bytes, and those are whole."""
+        """The replicas have refused a queued commit, and so the next fsync of any file fails.
+
+        The file gets a note only if its blocks were refused.  Otherwise it has another writer's bytes, which are whole.
+        """
         file, unstored = self._files.find(obj), self._gathering.unstored.pop(obj, None)
-        if file is not None and (state := file.replicated) is not None and not file.removed:
-            state.root_ctime = 0  # so the true root is followed, although it may be older
-            self._kernel.misplaced(file)
-            if state.queued is not None:  # nothing is lost: the writes are committed like any others
-                state.draft.go_back(state.queued)
-                state.queued = None
-                if not file.dirty:  # or a commit that waits behind this one takes them along
-                    assert isinstance(self._contents, ReplicatedContents)
-                    self._contents.note_change(file, file.writer)
-                return
-            file.lost, file.is_loss_new = nfsstat3.NFS3ERR_IO, True
-        self._files.losses.note(obj, StatusError(nfsstat3.NFS3ERR_IO))
+        if file is not None and self._contents.take_back_queued(file):
+            return
+        is_open = file is not None and file.replicated is not None and not file.removed
+        self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_heard=not is_open)
         if self._replication is not None and unstored is not None:
             self._replication.nursery.start_soon(self._note_unstored, obj, *unstored)
 
     async def _note_unstored(self, obj: int, who: Credentials, error: Exception) -> None:
-        if self._files.losses.has(obj):
-            await self._notes.leave(obj, who, error)
+        if self._errors.has(obj):
+            await self.notes.leave(obj, who, error)
 
     async def recover(self) -> None:
-        """Before the first request: see to the writes that the last mount has taken with it."""
-        await self._notes.take_over()
+        """See to the writes that the last mount has taken with it.  This comes before the first request."""
+        await self.notes.take_over()
 
     def statvfs(self) -> os.statvfs_result:
         """The free space for contents."""
@@ -151,19 +134,24 @@ class FileLayer:
             if flags & os.O_TRUNC:
                 await self.truncate(file, sattr3(size=0), credentials)
             elif writing and not self._files.is_here(file.known):
-                await self._take_over_if_empty(file, credentials)
+                await self._contents.take_over_if_empty(file, credentials)
             refusal = await self._find_contents(file, flags, truncates)
-            handle = _handle(file, credentials, flags, self._gathering.refused)
+            handle = self._handle(file, credentials, flags)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
             if refusal is not None:
-                file.refusals[handle], handle.keeps_pages = refusal, False
+                handle.keeps_pages = False
         except BaseException:
             self._files.unpin(file)
             raise
-        file.handles += 1  # and stays pinned
-        file.opener = credentials
+        file.add_handle(handle, refusal)
         return handle
+
+    def _handle(self, file: OpenFile, who: Credentials, flags: int) -> Handle:
+        access, appends = flags & os.O_ACCMODE, bool(flags & os.O_APPEND)
+        can_map, writes = access == os.O_RDWR, access != os.O_RDONLY
+        refused, seen = self._gathering.refused, self._errors.count
+        return Handle(file, who, appends=appends, can_map=can_map, writes=writes, refused=refused, seen=seen)
 
     def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
         """The kernel may have gone by older attributes.  Roots are for readers only, so then reading is checked too."""
@@ -200,20 +188,20 @@ class FileLayer:
         try:
             await self._contents.load(file)
             if not file.dirty:
-                self._files.losses.told(file.object)
+                self._errors.make_up(file.object, UNCOMMITTED)
         except StatusError:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
                 raise
 
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
-        """A handle of a file that was created this moment: nothing to ask, nothing to learn, nothing to look for."""
+        """Return a handle of a file that was created this moment, for which nobody has to be asked."""
         file = self._files.pin(attributes.fileid)
-        file.handles += 1
-        file.opener = credentials
+        handle = self._handle(file, credentials, flags)
+        file.add_handle(handle)
         if file.attributes is None:
-            file.attributes = attributes
+            file.learn(attributes)
         self._contents.opened(file, attributes)
-        return _handle(file, credentials, flags, self._gathering.refused)
+        return handle
 
     async def fetch(self, file: OpenFile, credentials: Credentials) -> None:
         """Learn from the replicas what a file is now."""
@@ -233,7 +221,7 @@ class FileLayer:
         return file if file is not None and may_be_outdated(file, self._files) else None
 
     async def before_unlink(self, file: OpenFile, credentials: Credentials) -> None:
-        """For an :meth:`outdated` file: once it has no name, nobody can ask what others have written to it."""
+        """Fetch an :meth:`outdated` file.  Once it has no name, nobody can ask what others have written to it."""
         with self._files.using(file.object), suppress(StatusError):
             await self._contents.fetch(file, credentials)
 
@@ -243,17 +231,15 @@ class FileLayer:
             with suppress(StatusError):
                 await self._contents.fetch(file, file.opener)
         if file.draft is not None and file.draft.has_appends:
-            await self.report_for_another(file)
+            await self._commit_for_another(file)
 
-    async def report_for_another(self, file: OpenFile) -> None:
-        """If it fails, the writes stay, and their writer is going to hear why."""
+    async def _commit_for_another(self, file: OpenFile) -> None:
+        """Commit for somebody who has not written.  If that fails, the writer's own commit is going to say why."""
         try:
-            if file.users:
-                with self._files.using(file.object):
-                    await self.report(file)
+            await self.commit(file)
         except OperationGivenUp:
             raise
-        except _FAILURES:
+        except FAILURES:
             pass
 
     # --- contents -----------------------------------------------------------------------------------------------------
@@ -284,13 +270,13 @@ class FileLayer:
         handle: Handle,
         offset: int,
         data: bytes,
-        before: Callable[[], None] | None = None,
+        before: Callable[[], object] | None = None,
         *,
         appends: bool | None = None,
         halved: bool = False,
         mapped: bool = False,
     ) -> int:
-        """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next report.
+        """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next commit.
 
         ``before`` is called when nothing can come between it and the write any more.  ``appends``: if not as the handle
         was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
@@ -307,11 +293,9 @@ class FileLayer:
         if self._writes_never_wait and before is None and is_here:
             return self._contents.write(handle, offset, data, appends)
         with self._kernel.waiting(handle):
-            if not is_here and (file.appended_from is not None or not file.dirty):
-                await self._take_over_if_empty(file, handle.credentials)
-            await self._contents.prepare_write(handle)
-            if data:
-                await self.require_space(file, len(data))
+            if not is_here and (file.local.appended_from is not None or not file.dirty):
+                await self._contents.take_over_if_empty(file, handle.credentials)
+            await self._contents.prepare_write(file, len(data))
             async with file.lock:  # apart from truncations and commits
                 if mapped and file.discards != discards:  # these pages are older than that
                     raise LockLost
@@ -324,10 +308,19 @@ class FileLayer:
                 written = self._contents.write(handle, offset, data, appends) if data else 0
                 if file.replicated is not None:
                     if mapped:
-                        self._announcing.mapped.add(file)
+                        self._mapped.add(file)
                     elif halved or file.replicated.halved is not None:
-                        note_append(file, halved)
+                        file.note_append(halved)
                 return written
+
+    async def extend(self, handle: Handle, size: int) -> None:
+        """Make a file at least so long.  A truncation would cut it if another mount has just made it longer."""
+        if size > handle.file.size:
+            await self.write(handle, 0, b"", lambda: self._contents.write(handle, size, b""), appends=False)
+
+    async def require_space(self, file: OpenFile, size: int) -> None:
+        """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
+        await self._contents.prepare_write(file, size)
 
     async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
         """Have a call change local contents by their descriptor.  It counts as a write, and must keep the size."""
@@ -342,177 +335,190 @@ class FileLayer:
 
         await self.write(handle, 0, b"", before, appends=False)
 
-    async def require_space(self, file: OpenFile, size: int) -> None:
-        """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
-        if self._space is not None and is_replicated(file):
-            await self._space.require(file, size)
+    async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
+        """Await a write of mapped pages.  Their program has been told success, so a failure is a loss."""
+        try:
+            return await writing
+        except FAILURES as error:
+            self._errors.add(file.object, error)
+            await self.notes.leave(file.object, file.opener, error)
+            raise
 
     async def truncate(
         self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
     ) -> None:
-        """SETATTR with a size, which also supersedes unreported changes.
+        """Send a SETATTR with a size, which also commits the file.
 
-        ``granted``: by an open for writing; ``guard``: the ctime that the file must still have, or this is NOT_SYNC.
+        ``granted`` says that an open for writing permits it.  If the ctime is not ``guard``, this raises NOT_SYNC.
         """
-        await self._truncate(file, new, credentials, granted=granted, guard=guard)
-        if file.known.loss and not new.size and not file.removed:
-            await self._notes.emptied(file.object, credentials)
-
-    async def _truncate(
-        self, file: OpenFile, new: sattr3, credentials: Credentials, *, granted: bool = False, guard: int | None = None
-    ) -> None:
         await self._contents.truncate(file, new, credentials, granted, guard)
-        file.refusals.clear()
-        self._files.losses.replaced(file.object, new.size or 0, math.inf)
-        self._files.losses.told(file.object)
+        if file.known.loss and not new.size and not file.removed:
+            await self.notes.emptied(file.object, credentials)
 
-    # --- reporting and closing ----------------------------------------------------------------------------------------
+    # --- committing and closing ---------------------------------------------------------------------------------------
 
-    async def report(self, file: OpenFile) -> None:
-        """Tell the attribute object what changed, if anything did."""
-        if file.dirty and not file.removed:
-            try:
-                await report_whole(file, self._reports)
-            except StatusError as error:
-                if error.status is not nfsstat3.NFS3ERR_REMOTE or file.appended_from is None:
-                    raise
-                await self._contents.fetch(file, file.writer)
-                await self._take_over_if_empty(file, file.writer)
-                if not self._files.is_here(file.known):
-                    file.appended_from = None
-                await report_whole(file, self._reports)
-        if file.replicated is not None and file.replicated.queued is not None:
-            await self._gathering.flush()
-            if file.dirty:  # it may have been refused
-                await report_whole(file, self._reports)
-        if file.object in self._notes.own:
-            await self._take_note_back(file)
-
-    async def _take_note_back(self, file: OpenFile) -> None:
-        """If what a commit had failed to store has arrived after all."""
-        obj = file.object
-        if not (file.dirty or self._files.losses.has(obj) or obj in self._store.syncing.failed):
-            await self._notes.take_back(obj)
+    def commit(self, file: OpenFile, *, durable: bool = False) -> Awaitable[None]:
+        """Tell the replicas of a file's writes.  With ``durable`` local contents are synced first."""
+        return self._contents.commit(file, durable=durable)
 
     async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
-        """SETATTR without a size, together with unreported changes; False when it must go by itself.
-
-        Otherwise the SETATTR of the next flush would overwrite times, or clear set-id bits, that were set after the
-        write.  Changes that can go nowhere are the writer's concern.
-        """
-        async with file.lock:
-            try:
-                return await self._reports.report_with(file, new, credentials)
-            except StatusError as error:
-                if error.status is not nfsstat3.NFS3ERR_REMOTE:
-                    raise
-                return False
+        """Commit together with a SETATTR that has no size.  Return False if that SETATTR must go by itself."""
+        return await self._contents.commit_with(file, new, credentials)
 
     async def flush(self, handle: Handle) -> None:
-        """close(2): whoever opens the file next sees what was written, unless the mount writes back."""
+        """Serve close(2).  Whoever opens the file next sees what was written, unless the mount writes back."""
         file, gathering = handle.file, self._gathering
         if not handle.writes and file.replicated is not None:
-            return  # a reader neither waits for the commit of another's writes nor gets its error
+            return  # A reader neither waits for the commit of another's writes nor gets its error.
         has_queued = gathering.holds_up_close(file.object)
         if has_queued or file.dirty:
             with self._kernel.waiting(handle):
                 try:
                     with gathering.deferring(file.object) if has_queued else nullcontext():
-                        await self.report(file)
-                except _FAILURES as error:  # the release may come after the shell's next command
-                    await self._notes.leave(file.object, file.writer, error)
-                    raise
-                if gathering.holds_up_close(file.object):  # also if a chmod has taken the size along meanwhile
+                        await self.commit(file)
+                except FAILURES as error:  # The release may come after the shell's next command.
+                    await self.notes.leave(file.object, file.writer, error)
+                    raise self._heard_with(handle, error) from None
+                if gathering.holds_up_close(file.object):  # A chmod may have taken the size along meanwhile.
                     await gathering.flush()
         if handle.writes:
             refused, handle.refused = handle.refused, gathering.refused
             if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:
-                raise StatusError(nfsstat3.NFS3ERR_IO)
-            _tell_loss(file)
-        self._contents.tell_loss(file)
+                raise self._heard_with(handle, StatusError(nfsstat3.NFS3ERR_IO))
+            self._check(handle)
 
     async def fsync(self, handle: Handle) -> None:
-        """fsync(2): make contents durable, tell the attribute object, and wait for all queued updates."""
-        await self.make_durable(handle.file)
-        _tell_loss(handle.file)
-        self._contents.tell_loss(handle.file)
-        await self._gathering.sync()
+        """Serve fsync(2), which also waits for all queued updates."""
+        try:
+            await self.commit(handle.file, durable=True)
+            await self._gathering.sync()
+        except FAILURES as error:
+            raise self._heard_with(handle, error) from None
+        self._check(handle)
 
-    async def make_durable(self, file: OpenFile) -> None:
-        """Sync contents, and tell the attribute object."""
-        changes = file.changes
-        await self._contents.sync(file)
-        await self.report(file)
-        file.synced = changes
+    def _hear(self, handle: Handle) -> nfsstat3 | None:
+        seen, handle.seen = handle.seen, self._errors.count
+        return self._errors.hear(handle.file.object, seen)
 
-    async def sync(self, file: OpenFile) -> None:
-        """COMMIT: writers wait meanwhile, so that no size is told that the disk does not have yet."""
-        async with file.lock:
-            await self._contents.sync(file)
-            await self._reports.report(file)
-        if file.object in self._notes.own:
-            await self._take_note_back(file)
-        self._contents.tell_loss(file)
+    def _heard_with(self, handle: Handle, error: Exception) -> Exception:
+        """A call that fails anyway has told its handle of any loss, unless programs are going to repeat it."""
+        if not isinstance(error, OperationGivenUp):
+            self._hear(handle)
+        return error
 
-    async def _report_local(self) -> None:
-        """After a power cut the replicas' word counts, so they must not be far behind a file that stays open."""
+    def _check(self, handle: Handle) -> None:
+        """Raise the error of a loss that a handle has not heard of, or EIO if the file's creation was refused."""
+        file = handle.file
+        if (status := self._hear(handle)) is not None:
+            raise StatusError(status)
+        if file.removed and file.changes and file.replicated is not None and file.object in self._gathering.spared:
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
+        """Serve the fsync(2) of a directory, for the files that it ``covers``.  One that fails keeps no other back.
+
+        A loss is told only once, or a database beside that file would fail for ever.
+        """
+        failures: list[Exception] = []
         for file in self._files.all():
-            if file.users and file.local.fd is not None:
-                with self._files.using(file.object), suppress(StatusError, OSError, QunfsError):  # close says why
-                    await self.report(file)
-        for obj in self._store.syncing.failed - self._notes.own.keys():
-            await self._notes.leave(obj, Credentials(os.getuid(), os.getgid()), StatusError(nfsstat3.NFS3ERR_IO))
+            if not file.removed and file.changes != file.synced and covers(file.object):
+                changes = file.changes
+                try:
+                    await self.commit(file, durable=True)
+                except OperationGivenUp:
+                    raise
+                except FAILURES as error:
+                    failures.append(error)
+                    is_elsewhere = isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_REMOTE
+                    if is_elsewhere or file.object in self._errors.on_disk():  # No later sync can save these changes.
+                        file.mark_synced(changes)
+        try:
+            await self._store.syncing.sync_all(covers)  # These are the closed ones.
+        except OSError as error:
+            failures.append(error)
+        try:
+            await self._gathering.sync()
+        except StatusError as error:
+            failures.append(error)
+        if (status := self._errors.hear_below(covers)) is not None:
+            failures.append(StatusError(status))
+        if failures:
+            raise failures[0]
+
+    async def commit_mapped(self) -> None:
+        """A new name may announce what a mapping has written, and munmap(2) waits for no commit.  So this does."""
+        for file in list(self._mapped):
+            await self._commit_for_another(file)
+
+    async def before_naming(self, who: Credentials, obj: int, replaces: bool = False) -> None:
+        """Commit a file before it gets a new name, which announces its bytes.  Raises why some are not stored.
+
+        If it ``replaces`` another file, a power cut must leave one of the two, so it is synced first.
+        """
+        file = self._files.find(obj)
+        durable = replaces and self._store.syncing.is_unsynced(obj)
+        if durable and (file is None or file.local.fd is None):
+            self._errors.require_saved(obj)
+            await self._store.sync(obj)
+        if file is not None and (durable or file.dirty or file.is_queued):
+            await self.commit(file, durable=replaces)
+        await self.notes.require_whole(obj, who, replaces)
+
+    async def commit_regularly(self) -> None:
+        """Commit the local files of a mount that stay open, until cancelled."""
+        await regularly(self.commit_local)
+
+    async def commit_local(self) -> None:
+        """After a power cut the replicas' word counts, so they must not be far behind the folder's disk."""
+        for file in self._files.all():
+            if file.local.fd is not None:
+                with suppress(*FAILURES):  # The next fsync or close tries again, and says why.
+                    await self.commit(file)
+        for obj in self._errors.on_disk():
+            if obj not in self.notes.own:
+                await self.notes.leave(obj, Credentials(os.getuid(), os.getgid()), StatusError(nfsstat3.NFS3ERR_IO))
 
     async def release(self, handle: Handle) -> None:
-        """The last descriptor of a handle was closed."""
+        """End a handle whose last descriptor was closed.  If it is the file's last, its commit is the last too."""
+        file = handle.file
         try:
-            if handle.file.needs_report:
-                await self.report(handle.file)
-        except _FAILURES as error:
-            if handle.file.handles == 1:  # or the next release tries again
-                is_kept = handle.file.local.fd is not None and self._files.is_here(handle.file.known)
-                unheard = handle.file in self._announcing.mapped  # no close(2) follows the last pages
-                self._files.losses.note(handle.file.object, error, UNTOLD if is_kept else ALL, unheard=unheard)
-                await self._notes.leave(handle.file.object, handle.file.writer, error)
+            if file.dirty or file.is_queued:
+                await self.commit(file)
+        except FAILURES as error:
+            if file.handles == 1:
+                is_heard = file not in self._mapped  # A close(2) has failed, but none follows the last pages.
+                self._errors.add(file.object, error, UNCOMMITTED if self._is_kept(file) else ALL, is_heard=is_heard)
+                await self.notes.leave(file.object, file.writer, error)
             raise
         finally:
-            if handle.file.handles == 1:
-                self._announcing.mapped.discard(handle.file)
+            if file.handles == 1:
+                self._mapped.discard(file)
                 if self.locker is not None:
-                    self.locker.closed(handle.file.object)
+                    self.locker.closed(file.object)
             self._kernel.released(handle)
             self.abandon(handle)
 
+    def _is_kept(self, file: OpenFile) -> bool:
+        """Whether uncommitted writes outlast a file's last handle, so that the next open commits them."""
+        return file.local.fd is not None and self._files.is_here(file.known)
+
     def abandon(self, handle: Handle) -> None:
-        """End a handle that no kernel has had, without reporting anything."""
-        handle.file.handles -= 1
-        handle.file.refusals.pop(handle, None)
+        """End a handle without a commit."""
+        handle.file.remove_handle(handle)
         self._files.unpin(handle.file)
 
     async def close(self) -> None:
-        """Report what is still dirty, as far as the service answers."""
+        """Commit what is still dirty as far as the replicas answer, and leave word of the rest for ``qunfs umount``."""
         try:
             for file in self._files.all():
                 try:
-                    await self.report(file)
-                except _FAILURES as error:
-                    later = "; the next open does it" if file.replicated is None else ""
+                    await self.commit(file)
+                except FAILURES as error:
+                    later = "; the next open does it" if self._is_kept(file) else ""
                     log.warning("object %x: its last write is not recorded (%s)%s", file.object, error, later)
         finally:
             for file in self._files.all():
-                if file.replicated is not None and file.dirty and not file.removed:
+                if file.dirty and not (file.removed or self._is_kept(file)):
                     log.error("object %x is still open, and its last writes could not be stored: lost", file.object)
-
-
-def _tell_loss(file: OpenFile) -> None:
-    status, file.lost = file.lost, None
-    if status is not None:
-        raise StatusError(status)
-
-
-def _handle(file: OpenFile, credentials: Credentials, flags: int, refused: int) -> Handle:
-    access = flags & os.O_ACCMODE
-    appends = bool(flags & os.O_APPEND)
-    file.can_be_mapped |= access == os.O_RDWR
-    can_map, writes = access == os.O_RDWR, access != os.O_RDONLY
-    return Handle(file, credentials, appends=appends, can_map=can_map, writes=writes, refused=refused)
+                    self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_IO))
+            leave_refused(self._store.folder, len(self._errors.unknown()))

@@ -15,6 +15,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.commits import Contents
 from qunfs.vfs.contents import (
     ContentStore,
     Stamp,
@@ -32,27 +33,28 @@ from qunfs.vfs.contents import (
 )
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.recovery import Found, compare, size_of
-from qunfs.vfs.reports import Reports
 from qunfs.vfs.tails import note_append, note_overwrite
+from qunfs.vfs.write_errors import ON_DISK
 
 log = logging.getLogger(__name__)
 
 
-class LocalContents:
-    """:class:`Contents` whose writes go to a file on this machine at once."""
+class LocalContents(Contents):
+    """The writes of these contents go to a file on this machine at once."""
 
     def __init__(
         self,
         service: MetadataService,
         store: ContentStore,
         files: Files,
-        reports: Reports,
+        notes: LossNotes,
         on_lost_writes: Callable[[], None] | None = None,
     ) -> None:
-        self._service, self._store, self._files, self._reports = service, store, files, reports
-        self._kernel, self._syncing = files.kernel, store.syncing
+        super().__init__(store, files, notes)
+        self._service, self._syncing = service, store.syncing
         self.on_lost_writes = on_lost_writes
 
     # --- opening ------------------------------------------------------------------------------------------------------
@@ -92,7 +94,7 @@ class LocalContents:
                 await self._mend(file, os.fstat(fd))
 
     def _open_contents(self, file: OpenFile) -> tuple[int | None, Found]:
-        """A descriptor of the contents, and how they are: behind the attribute object only on a read-only disk."""
+        """Open the contents and compare them with the attribute object.  Only a read-only disk leaves them behind."""
         fd, known = self._store.open(file.object), file.known
         try:
             found, size = compare(self._store, known, fd)
@@ -129,7 +131,7 @@ class LocalContents:
         new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
         file.local.mending = True
         try:
-            await self.commit(file, new, _owner(file), known.ctime)
+            await self.send(file, new, file.owner, known.ctime)
             file.settle(file.changes)
         except (StatusError, OperationRefused) as error:  # this mount shows what it has, and the next open tries again
             log.warning("object %x: recording its size failed with %s", file.object, error)
@@ -139,11 +141,11 @@ class LocalContents:
 
     async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
         log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
-        file.note_change(_owner(file), max(status.st_mtime_ns, file.known.mtime))
+        file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
         file.local.mending, file.local.mended_from = True, file.known.size
         try:
             await self.sync_before_growing(file)
-            await self._reports.report(file)
+            await self._send_changes(file)
             self._kernel.grew(file.object)
         except (StatusError, OperationRefused) as error:  # the file stays dirty, and this mount shows what it has
             log.warning("object %x: recording its last write failed with %s", file.object, error)
@@ -172,7 +174,7 @@ class LocalContents:
             self._files.accessed(file.known)
         return data
 
-    async def prepare_write(self, handle: Handle) -> None:
+    async def prepare_write(self, file: OpenFile, size: int) -> None:
         """There is nothing to wait for."""
 
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
@@ -185,12 +187,14 @@ class LocalContents:
                 offset = end
                 self._kernel.misplaced(file)
             if not (appends and file.dirty):
-                file.appended_from = offset if appends else None
+                file.local.appended_from = offset if appends else None
             if not (file.local.marked or file.removed or _shows_in_size(file, offset)):
                 mark(fd)
                 file.local.marked, file.local.cut = True, False
             try:
                 write_all(fd, data, offset, end)
+                if offset > end and not data:
+                    os.ftruncate(fd, offset)
                 if offset < end:
                     note_overwrite(fd, end, offset, data)
                 elif offset == end and not file.removed:
@@ -203,10 +207,7 @@ class LocalContents:
         return size
 
     def _descriptor(self, file: OpenFile, kept: int | None = None) -> int:
-        """The descriptor of the contents, made if there are none, with which they can be changed.
-
-        ``kept``: as for :meth:`load`.
-        """
+        """Return a descriptor for writing, and make the contents if there are none.  :meth:`load` explains ``kept``."""
         if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
             self._open_to_change(file, kept)
         if file.local.fd is None:
@@ -234,7 +235,7 @@ class LocalContents:
 
     # --- telling the attribute object ---------------------------------------------------------------------------------
 
-    async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
+    async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         asked = self._files.cache.now()
         file.local.telling = True
         if new.wrote and file.local.rewritten:  # as ext4 does: the old bytes are gone, so the new ones must not linger
@@ -246,38 +247,35 @@ class LocalContents:
         if result.status in GONE and file.handles:  # removed elsewhere: what is open here lives on
             self._files.removed_elsewhere(file)
             return
-        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.appended_from is None:
+        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
             log.error("object %x: another store took its contents over; what was written here is lost", file.object)
         self._files.learn(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)
         file.local.telling = file.known.size != new.size
 
-    def tell_loss(self, file: OpenFile) -> None:
-        """The commit itself fails when writes are lost."""
-
     async def sync(self, file: OpenFile) -> None:
-        async with file.local.syncing:  # a disk tells only one of those who sync that it has lost something
-            fd, ctime = file.local.fd, file.known.ctime
-            if fd is None or file.removed:
-                return
-            size = size_of(fd)
-            try:
-                await self._syncing.sync(file.object, fd)
-            except OSError as error:
-                name_contents(error, file)
-                if self.on_lost_writes is not None:  # the writers send them again
-                    self.on_lost_writes()
-                    self._syncing.failed.discard(file.object)
-                raise
-            if (file.local.fd, file.known.ctime) == (fd, ctime):  # not truncated meanwhile
-                stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
+        fd, ctime = file.local.fd, file.known.ctime
+        if fd is None or file.removed:
+            return
+        size = size_of(fd)
+        try:
+            await self._syncing.sync(file.object, fd)
+            self._errors.require_saved(file.object)
+        except OSError as error:
+            name_contents(error, file)
+            if self.on_lost_writes is not None:  # The writers send them again.
+                self.on_lost_writes()
+                self._errors.make_up(file.object, ON_DISK)
+            raise
+        if (file.local.fd, file.known.ctime) == (fd, ctime):  # No other client has truncated it meanwhile.
+            stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
 
     async def sync_before_growing(self, file: OpenFile) -> None:
-        """A size is about to be told that was raised by a truncation, or left by a killed process."""
+        """An NFS server syncs before it sends a size that a truncation has raised, or a killed process has left."""
         if self.on_lost_writes is not None:
             await self.sync(file)
 
-    async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
+    async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """Contents grow before the attribute object knows and shrink after: a refusal must lose nothing.
 
         If the mount is killed in between, the note of the cut has the next open cut them.
@@ -296,7 +294,7 @@ class LocalContents:
                 fd = self._descriptor(file, kept=size)
                 before = end_of(fd)
             if size < before:
-                await self._report_before_cut(file, before)
+                await self._commit_before_cut(file, before)
                 fd = file.local.fd
             changes = file.changes
             if fd is not None and size > before:
@@ -315,23 +313,21 @@ class LocalContents:
                 file.note_change(who, self._files.now_ns())
             else:
                 await self._send_size(file, new, who, before, granted, guard)
-            if (
-                file.local.fd is not None and size < before
-            ):  # it is closed if the file was removed and is another store's
+            if file.local.fd is not None and size < before:  # It is closed if the removed file is another store's.
                 self._cut(file, file.local.fd, size, who)
             file.settle(changes)
             if 0 < size < before:  # after a power cut, a lost truncation would look like a lost rewrite
                 with suppress(OSError):  # it is done, and the next fsync tells
                     await self.sync(file)
 
-    async def _report_before_cut(self, file: OpenFile, size: int) -> None:
-        """The note of a cut cannot tell an end that is to go from unreported writes, so there must be none."""
+    async def _commit_before_cut(self, file: OpenFile, size: int) -> None:
+        """The note of a cut cannot tell an end that is to go from uncommitted writes, so there must be none."""
         if not (file.dirty or file.removed or file.local.cut) and (file.local.marked or size > file.known.size):
-            file.note_change(_owner(file), self._files.now_ns())
+            file.note_change(file.owner, self._files.now_ns())
         if file.dirty:
             await self.sync_before_growing(file)
         with suppress(StatusError):  # the truncation may succeed all the same, and supersedes them
-            await self._reports.report(file)
+            await self._send_changes(file)
 
     def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
         """Have contents as long as the attribute object says by now; if they cannot be, it must hear of it."""
@@ -346,7 +342,7 @@ class LocalContents:
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
-            self._syncing.failed.discard(file.object)
+            self._errors.make_up(file.object, ON_DISK)
 
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
@@ -357,9 +353,9 @@ class LocalContents:
         new = new._replace(store=self._store.identity, generation=generation)
         try:
             if granted:
-                await self._reports.commit_granted(file, new, who)
+                await self._send_granted(file, new, who)
             else:
-                await self._reports.contents.commit(file, new, who, guard)
+                await self.send(file, new, who, guard)
         except StatusError:
             if file.local.fd is not None and end_of(file.local.fd) > before:
                 os.ftruncate(file.local.fd, before)
@@ -395,10 +391,6 @@ def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | Non
 
 def _elsewhere(file: OpenFile) -> tuple[None, Found]:
     return None, Found.DAMAGED if file.known.size else Found.AS_TOLD
-
-
-def _owner(file: OpenFile) -> Credentials:
-    return Credentials(file.known.uid, file.known.gid)
 
 
 def _shows_in_size(file: OpenFile, offset: int) -> bool:

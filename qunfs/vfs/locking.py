@@ -79,15 +79,19 @@ class FileLocks:
         """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
         file = self._files.find(gap.obj)
         try:
-            if file is not None and (file.dirty or file.lost is not None) and self._ends_writing(gap):
-                with self._files.using(gap.obj):
-                    await self._layer.report(file)
-                if file.lost is not None:  # the program may never look at what close(2) says
-                    raise StatusError(file.lost)
+            if file is not None and self._ends_writing(gap):
+                if file.dirty:
+                    await self._layer.commit(file)
+                if status := self._files.errors.unheard(gap.obj):  # The program may never look at what close(2) says.
+                    raise StatusError(status)
         finally:
             if self.locker.unlock(gap):
                 await self.locker.recover(gap.obj)
                 raise LockLost
+
+    def has_nothing_to_tell(self, file: OpenFile) -> bool:
+        """Whether an unlock has neither writes to commit nor a loss to report."""
+        return not file.dirty and self._files.errors.unheard(file.object) is None
 
     def _ends_writing(self, gap: Lock) -> bool:
         """A reader neither waits for the commit of another's writes nor gets its error."""
@@ -177,7 +181,7 @@ class FileLocks:
             await self._pages.write_back(file)
         async with file.lock:  # a commit under way may name the claim
             pass
-        await self._layer.report(file)
+        await self._layer.commit(file)
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
         """Local contents stay: they are in the folder already, where no other holder writes."""
@@ -189,7 +193,7 @@ class FileLocks:
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
                     async with file.lock:
-                        file.discards += 1
+                        file.fence()
                         if file.dirty and not file.removed:
                             self._files.drop_writes(file, "what was written to it under a lost lock is dropped")
                     await self._pages.refresh(file)

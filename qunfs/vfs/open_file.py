@@ -1,7 +1,17 @@
-"""What is known of a file in use: in general, of its local contents, and of its replicated ones.
+"""A file in use.  Its fields change only by its own methods, and those of its contents by their kind's module.
 
-An :class:`OpenFile` exists while a handle or a request uses the object; it holds the only descriptor of its contents.
-A file that is removed while open lives on in its OpenFile, without an object.
+An :class:`OpenFile` exists while a handle or a request uses the object.  It is in one of three states:
+
+=======  =====================================  ==================================================================
+state    what holds                             what leads there
+=======  =====================================  ==================================================================
+clean    The replicas know all writes.          an open; a commit (``settle``); a loss (``drop_writes``)
+dirty    Its size and mtime are those of here.  a write (``note_change``); the refusal of a queued commit
+removed  It lives here alone, and sends none.   the loss of its last name (``remove``), here or on another client
+=======  =====================================  ==================================================================
+
+A commit that fails leaves the file dirty.  A removed file comes back only if its removal was queued and is refused
+(``doubt``, then ``learn``).  In any state its contents may go from local to replicated, and never back.
 """
 
 import os
@@ -22,10 +32,13 @@ from qunfs.vfs.errors import StatusError
 
 SUPERUSER: Final = Credentials(0, 0)
 
+NEXT_PART_S: Final = 0.5
+"""How long a kernel may take to send the next part of an append."""
+
 
 @dataclass(eq=False, slots=True)
 class LocalState:
-    """Of contents in the folder."""
+    """The state of contents in the folder.  It holds their only descriptor."""
 
     fd: int | None = None
     loaded: bool = False
@@ -39,15 +52,24 @@ class LocalState:
     cut: bool = False
     """Whether the contents carry the note of a cut."""
     mending: bool = False
-    """Whether changes are being told that an earlier mount had not reported."""
+    """Whether changes are being told that an earlier mount had not committed."""
     mended_from: int | None = None
     """The size that the attribute object had when they were found."""
     telling: bool = False
     """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
     rewritten: bool = False
-    """Whether the contents were emptied, and no write has been reported since."""
-    syncing: CheapLock = field(default_factory=CheapLock)
-    """Held during an fsync."""
+    """Whether the contents were emptied, and no write has been committed since."""
+    appended_from: int | None = None
+    """If all uncommitted changes are appends, they begin here."""
+
+    def take_appends(self) -> int | None:
+        """Return :attr:`appended_from` to a caller that is going to move those bytes."""
+        start, self.appended_from = self.appended_from, None
+        return start
+
+    def note_mended(self, size: int) -> None:
+        """The contents are longer than this size, which is all that a kernel may know."""
+        self.mended_from = size
 
     def close(self) -> None:
         """Give up the descriptor."""
@@ -69,7 +91,7 @@ class Basis:
 
 @dataclass(eq=False, slots=True)
 class ReplicatedState:
-    """Of contents in blocks."""
+    """The state of contents in blocks."""
 
     draft: Draft
     root_ctime: int | None = None
@@ -77,16 +99,14 @@ class ReplicatedState:
     basis: Basis | None = None
     rebases: int = 0
     """Counts the changes that the kernel has had no part in."""
-    has_lost_writes: bool = False
-    """Whether writes to local contents were dropped for these, and no writer has heard of it."""
     sending: trio.Event | None = None
-    """While a commit with appends is under way: until it is known whether the replicas have them."""
+    """This is there while a commit with appends is under way, and is set when its outcome is known."""
     halved: trio.Event | None = None
-    """While the last append may be only a part of what a program has written at once."""
+    """This is there while the last append may be only a part of what a program has written at once."""
     has_returned: Callable[[], bool] = bool
     """Whether that write is known to be over."""
     queued: Draft | None = field(default=None, kw_only=True)
-    """Without write-back: the draft of a queued commit, until the replicas have taken that."""
+    """Without write-back, the draft of a queued commit is kept until the replicas have taken that commit."""
     is_provisional: bool = field(default=False, kw_only=True)
     """Whether the draft's base has appends that were still queued, and may go elsewhere."""
 
@@ -99,7 +119,7 @@ class OpenFile:
     attributes: fattr3 | None = None
     """The newest attributes that the service gave; never None once a handle exists."""
     users: int = 0
-    """Handles and requests."""
+    """How many handles and requests use it."""
     handles: int = 0
     _: KW_ONLY
     opener: Credentials = SUPERUSER
@@ -112,7 +132,7 @@ class OpenFile:
     doubted: bool = False
     """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)
-    """Held while sizes travel: two SETATTRs under way could take effect in the wrong order."""
+    """It is held during a commit or a truncation: two SETATTRs under way could take effect in the wrong order."""
 
     dirty: bool = False
     """Whether the contents have changes that the attribute object was not told about."""
@@ -129,15 +149,7 @@ class OpenFile:
     is_paged: bool = field(default=False, kw_only=True)
     """Whether a kernel may have got pages of it since they were last dropped."""
     synced: int = 0
-    """The number of the last change that an fsync has covered."""
-    told: int = -1
-    """That of the last change of which an fsync of a directory has told that it cannot be saved."""
-    appended_from: int | None = None
-    """Of local contents whose unreported changes are all appends: where those begin."""
-    lost: nfsstat3 | None = None
-    """Why writes were dropped, until a writer has heard of it."""
-    is_loss_new: bool = False
-    """Whether no fsync of a directory has told that either."""
+    """The number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
     """Handles that are of no use until the file is truncated, and why."""
 
@@ -157,9 +169,20 @@ class OpenFile:
         return None if self.replicated is None else self.replicated.draft
 
     @property
-    def needs_report(self) -> bool:
-        """Whether it is dirty, or may become so without another write."""
-        return self.dirty or (self.replicated is not None and self.replicated.queued is not None)
+    def owner(self) -> Credentials:
+        return Credentials(self.known.uid, self.known.gid)
+
+    @property
+    def is_queued(self) -> bool:
+        """Whether a queued commit has writes that make it dirty again if the replicas refuse them."""
+        return self.replicated is not None and self.replicated.queued is not None
+
+    @property
+    def has_appends(self) -> bool:
+        """Whether uncommitted appends are among its writes."""
+        if self.replicated is None:
+            return self.dirty and self.local.appended_from is not None
+        return self.replicated.draft.has_appends
 
     @property
     def size(self) -> int:
@@ -167,6 +190,77 @@ class OpenFile:
         if self.local.fd is not None and (self.dirty or self.removed):
             return end_of(self.local.fd)
         return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
+
+    def used(self, attributes: fattr3, size: int) -> int:
+        """Return the most that it takes with its uncommitted writes."""
+        return size if self.replicated is None else min(size, attributes.used + self.replicated.draft.weight)
+
+    # --- users --------------------------------------------------------------------------------------------------------
+
+    def pin(self) -> None:
+        self.users += 1
+
+    def unpin(self) -> bool:
+        """Count one user less.  Return whether that was the last, who closes the contents."""
+        self.users -= 1
+        if not self.users:
+            self.local.close()
+        return not self.users
+
+    def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None) -> None:
+        """One of its users has become a handle.  With a ``refusal`` that is of no use until the file is truncated."""
+        self.handles += 1
+        self.opener = handle.credentials
+        self.can_be_mapped |= handle.can_map
+        if refusal is not None:
+            self.refusals[handle] = refusal
+
+    def remove_handle(self, handle: "Handle") -> None:
+        self.handles -= 1
+        self.refusals.pop(handle, None)
+
+    # --- attributes and removal ---------------------------------------------------------------------------------------
+
+    def learn(self, attributes: fattr3) -> bool:
+        """Take attributes from the replicas, unless it has newer ones or is removed.  Return whether it has."""
+        if self.doubted:
+            self.attributes, self.removed, self.doubted = None, False, False
+        is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
+        if is_new:
+            self.attributes = attributes
+        return is_new
+
+    def doubt(self) -> None:
+        """The replicas have refused a queued update of it, so their next word counts even if it looks older."""
+        self.doubted = True
+
+    def remove(self, attributes: fattr3, has_contents: Callable[[fattr3], bool], fd: int | None) -> None:
+        """It has lost its last name, and keeps the size that it has here.  ``fd`` is for contents not yet loaded."""
+        self.doubted = False
+        if self.removed:
+            return
+        if not self.local.loaded:
+            self.local.fd = fd
+        size = attributes.size if self.attributes is None else self.size
+        if self.replicated is not None and self.replicated.root_ctime is not None:
+            size = self.replicated.draft.size  # A newer size may be known, but not its root.
+        self.learn(attributes)
+        if not has_contents(self.known):  # Nobody sees the old ones again.
+            self.lose_contents()
+            size = self.known.size
+        self.attributes = self.known._replace(nlink=0, size=size, used=self.used(self.known, size))
+        self.local.loaded = self.removed = True
+
+    def confirm_removal(self) -> None:
+        """The replicas have run this client's removal of it."""
+        self.is_removed_here = True
+
+    def set_attributes(self, attributes: fattr3, *, has_mtime: bool = False) -> None:
+        """Change a removed file, whose attributes are here alone.  A chosen mtime replaces that of its last write."""
+        self.attributes = attributes
+        self.dirty = self.dirty and not has_mtime
+
+    # --- writes -------------------------------------------------------------------------------------------------------
 
     def note_change(self, writer: Credentials, mtime: int) -> None:
         """The contents changed: a change is later than any before, whatever the clocks of others say."""
@@ -176,12 +270,32 @@ class OpenFile:
         self.writer = writer
         self.mtime = mtime if mtime > before else WALL.after(before)
 
+    def note_merge(self, ctime: int, now_ns: int) -> None:
+        """Its writes now lie over another client's.  Caches and make(1) go by the mtime, so it gets a new one."""
+        self.mtime = max(now_ns, WALL.after(max(ctime, self.mtime)))
+
+    def note_append(self, halved: bool) -> None:
+        """A part of an append has come after which another may follow, or else the program's write is over."""
+        if (state := self.replicated) is not None:
+            if state.halved is not None:
+                state.halved.set()
+            state.halved = trio.Event() if halved else None
+
+    def awaited_part(self) -> trio.Event | None:
+        """Return what the next part of an append is going to set, if one may still come."""
+        state = self.replicated
+        return None if state is None or state.halved is None or state.has_returned() else state.halved
+
+    def mark_synced(self, changes: int) -> None:
+        self.synced = changes
+
     def settle(self, changes: int) -> None:
         """The attribute object knows all changes up to number ``changes``."""
-        if self.appended_from is not None:
-            self.appended_from = max(self.appended_from, self.known.size)
+        local = self.local
+        if local.appended_from is not None:
+            local.appended_from = max(local.appended_from, self.known.size)
         if self.changes == changes and not self.removed:
-            self.dirty, local = False, self.local
+            self.dirty = False
             if (local.marked or local.cut) and local.fd is not None:
                 with suppress(OSError):  # the disk is read-only: the next open tells it once more
                     unmark(local.fd)
@@ -194,9 +308,21 @@ class OpenFile:
             with suppress(OSError):  # as long as the disk is read-only
                 shorten(fd, self.object, self.known.size, self.known.ctime)
 
-    def lose_writes(self, status: nfsstat3) -> None:
-        """Those that were not reported are dropped."""
-        self.dirty, self.lost, self.is_loss_new = False, status, True
+    def drop_writes(self) -> None:
+        """Give up the uncommitted writes.  The caller records that."""
+        self.dirty = False
+        if self.replicated is not None:
+            self.replicated.draft.begin_at(self.replicated.draft.base)
+
+    def fence(self) -> None:
+        """A lock is lost, so pages of a mapping that are on their way must not be written."""
+        self.discards += 1
+
+    def become_replicated(self, draft: Draft) -> ReplicatedState:
+        """Its contents are in blocks from now on.  Local ones that are still open have been truncated away."""
+        self.lose_contents()
+        state = self.replicated = ReplicatedState(draft)
+        return state
 
     def lose_contents(self) -> None:
         """The contents are another store's now: what was written here counts no more."""
@@ -231,3 +357,5 @@ class Handle:
     """Whether its writes bypass the kernel's pages."""
     refused: int = 0
     """How many queued updates the replicas had refused when it was opened, or last closed."""
+    seen: int = field(default=0, kw_only=True)
+    """The count of losses that it last saw (write_errors.py)."""

@@ -14,17 +14,15 @@ from qunfs.blocks.vault import Vault
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.appending import report_whole
+from qunfs.vfs.commits import Contents
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
-from qunfs.vfs.interface import Contents
 from qunfs.vfs.local import name_contents
+from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.replication import Replication
-from qunfs.vfs.reports import Reports
 from qunfs.vfs.roots import Roots, is_behind, is_replicated, root_ctime
 from qunfs.vfs.space import Space
 
@@ -43,18 +41,16 @@ WRITE_BACK_S: Final = 10.0
 _RENEWALS: Final = 3
 """How often within the grace the blocks of a removed file are stored again."""
 
-_FAILURES: Final = (StatusError, OSError, QunfsError)
 
-
-class ReplicatedContents:
-    """:class:`Contents` in blocks.  Files that are still in the folder are passed on to ``local``."""
+class ReplicatedContents(Contents):
+    """These contents are in blocks.  Files that are still in the folder are passed on to ``local``."""
 
     def __init__(
         self,
         service: MetadataService,
         store: ContentStore,
         files: Files,
-        reports: Reports,
+        notes: LossNotes,
         local: Contents,
         replication: Replication,
         is_locking: Callable[[int, int], bool] = lambda _uid, _obj: False,
@@ -63,14 +59,15 @@ class ReplicatedContents:
         self._is_locking = is_locking
         if files.gathering.outbox is not None:
             replication.vault.unstored = files.gathering.outbox.find
-        self._files, self._reports, self._local, self._kernel = files, reports, local, files.kernel
+        super().__init__(store, files, notes)
+        self._local = local
         files.stores.add(REPLICATED)
         self._unsaved = replication.unsaved
         if self._unsaved is not None:
             files.on_gone.append(self._unsaved.drop)
         self._roots = Roots(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
-        self.space: Final = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
+        self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
         """At most what the drafts hold; counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)
@@ -117,7 +114,7 @@ class ReplicatedContents:
                 raise StatusError(nfsstat3.NFS3ERR_STALE)
             draft = self._roots.draft_of(file)
             if draft.appended_from is not None and offset + size > draft.appended_from:
-                await report_whole(file, self._reports)  # if they moved, a follower would miss bytes and repeat others
+                await self.commit(file)  # if they moved, a follower would miss bytes and repeat others
                 if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
                     await self._catch_up(handle)
             self._ahead.reading(file.object, draft, offset, size)
@@ -158,14 +155,18 @@ class ReplicatedContents:
         return len(data)
 
     def note_change(self, file: OpenFile, writer: Credentials) -> None:
-        """Its draft has writes."""
+        """Make the file dirty, and list it for the next mount in case this one is killed."""
         file.note_change(writer, self._files.now_ns())
         if self._unsaved is not None and not file.removed:
             self._unsaved.add(file.object, writer)
 
-    async def prepare_write(self, handle: Handle) -> None:
-        """Keep memory in bounds."""
-        file, state = handle.file, handle.file.replicated
+    async def prepare_write(self, file: OpenFile, size: int) -> None:
+        await self._bound_memory(file)
+        if size and self._space is not None and is_replicated(file):
+            await self._space.require(file, size)
+
+    async def _bound_memory(self, file: OpenFile) -> None:
+        state = file.replicated
         if state is not None and state.draft.weight >= FILE_HELD_MAX * (1 if state.halved is None else _HALVED_FACTOR):
             await self._spill(file)
         if self._held < HELD_MAX:
@@ -184,21 +185,19 @@ class ReplicatedContents:
                     raise
 
     async def _spill(self, file: OpenFile) -> None:
-        if not file.users:
-            return
-        with self._files.using(file.object):
+        """Get a file's writes out of memory now."""
+        await self.commit(file, whole=False)
+        if file.users and file.removed and file.draft is not None:
             async with file.lock:
-                await self._reports.report(file)
-                if file.removed and file.draft is not None:
-                    await _store_removed(file, file.draft, file.size)
+                await _store_removed(file, file.draft, file.size)
 
     async def _write_back(self) -> None:
         while True:
             await trio.sleep(WRITE_BACK_S)
             for file in self._files.all():
-                if file.users and file.draft is not None and file.dirty and not file.removed:
-                    with self._files.using(file.object), contextlib.suppress(*_FAILURES):  # fsync or close says why
-                        await report_whole(file, self._reports)
+                if file.draft is not None and file.dirty:
+                    with contextlib.suppress(*FAILURES):  # The next fsync or close tries again, and says why.
+                        await self.commit(file)
 
     async def _keep_removed(self, replication: Replication) -> None:
         """The collector knows nothing of files that are removed and still open."""
@@ -213,7 +212,7 @@ class ReplicatedContents:
                 if (file.handles or file.removed) and file.draft is not None and replication.may_write():
                     try:
                         await self._renew_if_removed(file, replication.vault)
-                    except _FAILURES as error:
+                    except FAILURES as error:
                         log.warning(
                             "object %x is open, and loses its contents if it is removed: %s", file.object, error
                         )
@@ -232,16 +231,22 @@ class ReplicatedContents:
     async def sync(self, file: OpenFile) -> None:
         await self._local.sync(file)
 
-    def tell_loss(self, file: OpenFile) -> None:
-        if file.replicated is not None and file.replicated.has_lost_writes:
-            file.replicated.has_lost_writes = False
-            raise StatusError(nfsstat3.NFS3ERR_REMOTE)
-        if file.removed and file.changes and file.object in self._files.gathering.spared:  # it was never created
-            raise StatusError(nfsstat3.NFS3ERR_IO)
+    def take_back_queued(self, file: OpenFile) -> bool:
+        state = file.replicated
+        if state is None or file.removed:
+            return False
+        state.root_ctime = 0  # So the true root is followed, although it may be older.
+        self._kernel.misplaced(file)
+        queued, state.queued = state.queued, None
+        if queued is not None:
+            state.draft.go_back(queued)
+            if not file.dirty:  # Otherwise a commit that waits behind this one takes them along.
+                self.note_change(file, file.writer)
+        return queued is not None
 
-    async def commit(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
+    async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         if file.draft is None and (new.wrote or (new.size and not is_replicated(file))):
-            await self._local.commit(file, new, who, guard)
+            await self._local.send(file, new, who, guard)
             return
         if file.draft is not None:
             await self._files.gathering.wait_for_room(file.object, file.draft.held)
@@ -260,16 +265,16 @@ class ReplicatedContents:
             raise error
         self._files.removed_elsewhere(file)
 
-    async def truncate(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
+    async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """Commit at once.  Truncating to zero makes any file a replicated one."""
         if is_replicated(file) or not new.size:
             _require_size(new.size or 0)
             async with file.lock:
                 if not file.removed:
                     if granted:
-                        await self._reports.commit_granted(file, new, who)
+                        await self._send_granted(file, new, who)
                     else:
-                        await self.commit(file, new, who, guard)
+                        await self.send(file, new, who, guard)
                 if not file.removed:
                     file.settle(file.changes)
                     self._kernel.truncated(file.object, new.size or 0)
@@ -278,14 +283,14 @@ class ReplicatedContents:
                     await _store_removed(file, file.draft, new.size or 0)
                     file.note_change(who, self._files.now_ns())
                     return
-        await self._local.truncate(file, new, who, granted, guard)
+        await self._local.resize(file, new, who, granted, guard)
 
 
 async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
     """A file without a name has its root here alone."""
     used = min(size, file.known.used + draft.weight)
     draft.begin_at(await draft.store(size))
-    file.attributes = file.known._replace(size=size, used=used)
+    file.set_attributes(file.known._replace(size=size, used=used))
 
 
 def _require_size(size: int) -> None:

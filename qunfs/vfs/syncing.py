@@ -2,7 +2,6 @@
 
 import contextlib
 import ctypes
-import errno
 import logging
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
@@ -40,15 +39,11 @@ class Syncing:
         self._unsynced: dict[Part, int] = {}
         """With the round of its last change.  Each sync begins a new round, and so knows what it has covered."""
         self.failed: Final[set[int]] = set()
-        """Objects of which the disk has lost writes.  The kernel says so once, and then takes them for written."""
-        self._told: set[int] = set()
-        """Those of them of which :meth:`sync_all` has told."""
+        """Objects of which the disk has lost writes, until write_errors.py has taken them out."""
         self.ends: Final[dict[Part, int]] = {}
         """Of contents that have been appended to since their last sync, the size that they had then."""
         self._soon: set[int] = set()
         self._woken = trio.Event()
-        self.report: Callable[[], Awaitable[None]] | None = None
-        """Tells the replicas of writes to files that stay open."""
 
     def changed(self, part: Part) -> None:
         """Call this along with every change."""
@@ -60,7 +55,7 @@ class Syncing:
         self.failed.discard(obj)
 
     def is_unsynced(self, obj: int) -> bool:
-        return obj in self._unsynced or obj in self.failed
+        return obj in self._unsynced
 
     def soon(self, obj: int) -> None:
         """Have contents synced at once, without waiting for it."""
@@ -68,30 +63,23 @@ class Syncing:
         self._woken.set()
 
     async def sync(self, obj: int, fd: int) -> None:
-        """Make contents and their name durable.  Raises OSError, also if it has failed before."""
+        """Make contents and their name durable.  Raises OSError."""
         folders = self._folders_of(obj)
 
         def work() -> None:
             self._fsync(obj, fd)
-            for folder in folders:
-                self._sync_part(folder)
+            self._sync_each(folders)
 
         await self._covering([obj, *folders], work)
-        if obj in self.failed:
-            raise OSError(errno.EIO, "the disk has lost earlier writes; write the file anew")
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
-        """Make the contents durable that it ``covers``.  Raises OSError; once for each of which writes are lost."""
+        """Make the contents durable that it ``covers``.  Those that fail go to :attr:`failed`."""
         parts = list(self._unsynced)
         if len(parts) <= _CHOSEN_MAX:
             objects = [part for part in parts if isinstance(part, int) and covers(part)]
             parts = list({part for obj in objects for part in (obj, *self._folders_of(obj))})
         if parts:
             await self._covering(parts, partial(self._sync_many, parts))
-        news = set(filter(covers, self.failed - self._told))
-        self._told = (self._told & self.failed) | news
-        if news:
-            raise OSError(errno.EIO, "the disk has lost writes; the log names the files")
 
     def _folders_of(self, obj: int) -> list[Part]:
         folder = os.path.dirname(self._path_of(obj))
@@ -112,20 +100,19 @@ class Syncing:
     def _fsync(self, obj: int, fd: int) -> None:
         try:
             os.fsync(fd)
-        except OSError:
+        except OSError as error:
+            log.error("object %x: the disk has lost writes to its contents: %s", obj, error.strerror)
             self.failed.add(obj)
             raise
 
     def _sync_part(self, part: Part) -> None:
-        try:
-            fd = os.open(part if isinstance(part, str) else self._path_of(part), os.O_RDONLY | os.O_CLOEXEC)
-        except FileNotFoundError:  # removed meanwhile
-            return
+        fd = os.open(part if isinstance(part, str) else self._path_of(part), os.O_RDONLY | os.O_CLOEXEC)
         try:
             if isinstance(part, str):
                 os.fsync(fd)
             else:
-                self._fsync(part, fd)
+                with contextlib.suppress(OSError):  # One file that fails keeps no other back.
+                    self._fsync(part, fd)
         finally:
             os.close(fd)
 
@@ -133,10 +120,8 @@ class Syncing:
         for part in parts:
             try:
                 self._sync_part(part)
-            except OSError as error:
-                if not isinstance(part, int) or part not in self.failed:
-                    raise
-                log.error("object %x: the disk has lost writes to its contents: %s", part, error.strerror)
+            except FileNotFoundError:  # It was removed meanwhile.
+                continue
 
     def _sync_many(self, parts: Collection[Part]) -> None:
         if len(parts) > _ONE_BY_ONE_MAX:
@@ -155,8 +140,7 @@ class Syncing:
         failure = None
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_regularly, self.checkpoint)
-                nursery.start_soon(_regularly, self._report)
+                nursery.start_soon(regularly, self.checkpoint)
                 nursery.start_soon(self._sync_soon)
                 try:
                     yield
@@ -187,10 +171,6 @@ class Syncing:
                 await self._covering(parts, partial(self._sync_many, parts))
                 await trio.to_thread.run_sync(self._cuts.note, None if is_last else now)
 
-    async def _report(self) -> None:
-        if self.report is not None:
-            await self.report()
-
     async def _sync_soon(self) -> None:
         while True:
             await self._woken.wait()
@@ -209,7 +189,8 @@ class Syncing:
             log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", self._folder, error)
 
 
-async def _regularly(job: Callable[[], Awaitable[None]]) -> None:
+async def regularly(job: Callable[[], Awaitable[None]]) -> None:
+    """Run a job as often as all is synced, until cancelled."""
     while True:
         await trio.sleep(CHECKPOINT_S)
         await job()

@@ -18,8 +18,8 @@ from typing import Final
 
 from qunfs.base.paths import give_to_owner
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.losses import FILES_MAX
 from qunfs.vfs.power_cuts import boot_id
+from qunfs.vfs.write_errors import FILES_MAX
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import trio.testing
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, OutcomeUnknown
-from qunfs.vfs import appending, cheap_lock, replicated
+from qunfs.vfs import cheap_lock, commits, replicated
 from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE
 
@@ -154,7 +154,7 @@ async def test_an_outcome_that_stays_unknown_is_an_error_and_not_repeated(mount)
 
     one.service.commit = forgotten
     with pytest.raises(OutcomeUnknown):
-        await one.io.report(handle.file)
+        await one.io.commit(handle.file)
     with pytest.raises(StatusError, match="NFS3ERR_IO"):
         await one.io.flush(handle)
     await one.io.release(handle)
@@ -172,7 +172,7 @@ async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mo
         monkeypatch.setattr(replicated, "HELD_MAX", handle.file.draft.held)
     else:
         nursery.start_soon(*{"close": (one.io.flush, handle), "read": (one.io.read, handle, 0, 99)}[cause])
-    await trio.sleep(appending.NEXT_PART_S / 2)
+    await trio.sleep(commits.NEXT_PART_S / 2)
     await two.put(obj, b"x;", flags=APPEND)
     await one.write(handle, 0, b"-way")
     await two.put(obj, b"y;", flags=APPEND)
@@ -187,7 +187,7 @@ async def test_nor_does_one_that_has_waited_for_the_lock_behind_the_first_part(a
         for call in (partial(one.io.write, handle, 0, b"half", halved=True), partial(one.io.flush, handle)):
             nursery.start_soon(call)
             await settled()
-    await trio.sleep(appending.NEXT_PART_S / 2)
+    await trio.sleep(commits.NEXT_PART_S / 2)
     assert await mount().get(obj) == b"old;"
 
 

@@ -14,8 +14,7 @@ from qunfs.fuse_client.append_calls import FULL_BYTES
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.kernel_pages import KernelPages
-from qunfs.vfs import appending, replicated
-from qunfs.vfs.appending import note_append
+from qunfs.vfs import commits, replicated
 from tests.contents.conftest import ALICE
 
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -134,8 +133,8 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
     part, sizes = bytes(FULL_BYTES), set()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
-    monkeypatch.setattr(appending, "NEXT_PART_S", 1000)
-    monkeypatch.setattr(appending, "_PARTS_MAX", 5)
+    monkeypatch.setattr(commits, "NEXT_PART_S", 1000)
+    monkeypatch.setattr(commits, "_PARTS_MAX", 5)
     if cause == "memory":
         monkeypatch.setattr(replicated, "FILE_HELD_MAX", 2 * len(part))
     for number in range(9):
@@ -171,7 +170,7 @@ async def test_a_commit_waits_for_the_rest_of_many_short_buffers(autojump_clock,
     one, thread.count = mount(), b"1" * is_seen
     log, append = await appender_of(one)
     await append(b"a" * 256)
-    nursery.start_soon(one.io.report, log.file)
+    nursery.start_soon(one.io.commit, log.file)
     await trio.sleep(0.2 if is_seen else 0.01)
     await append(b"b" * 256)
     assert log.file.known.size == len(b"old")
@@ -188,7 +187,7 @@ async def test_the_rest_of_an_append_that_had_to_be_cut_is_refused(
     log, append = await appender_of(one)
     await append(first := os.urandom(300_000))
     if cause == "time":
-        await one.io.report(log.file)
+        await one.io.commit(log.file)
     elif cause == "space":
         blocks.capacity = 500_000
     else:
@@ -208,7 +207,7 @@ async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(auto
     log, append = await appender_of(one)
     for _ in range(2):
         assert await append(bytes(300)) == 300
-        await one.io.report(log.file)
+        await one.io.commit(log.file)
 
 
 async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
@@ -218,7 +217,7 @@ async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount
     log, append = await appender_of(one)
     for _ in range(2):
         assert await append(bytes(300)) == 300
-        note_append(log.file, False)
+        log.file.note_append(False)
         await one.io.fsync(log)
 
 

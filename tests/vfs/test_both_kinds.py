@@ -51,14 +51,14 @@ async def test_a_file_is_an_array_of_bytes(start, seed):
         assert step == "write" or (await at_replicas(one, obj)).size == len(model)
 
 
-@pytest.mark.parametrize("call", ["flush", "fsync", "sync", "release", "close"])
+@pytest.mark.parametrize("call", ["flush", "fsync", "commit", "release", "close"])
 async def test_a_write_shows_here_at_once_and_elsewhere_when_it_is_reported(start, call):
     one = start()
     obj, handle = await written(one)
     before = await at_replicas(one, obj)
     shown = one.files.seen_here(before)
     assert (before.size, shown.size) == (0, 10)
-    await getattr(one.io, call)(*{"sync": [handle.file], "close": []}.get(call, [handle]))
+    await getattr(one.io, call)(*{"commit": [handle.file], "close": []}.get(call, [handle]))
     after = await at_replicas(one, obj)
     assert (after.size, after.mtime) == (10, shown.mtime)
     assert await start(store=one.store).get(obj) == b"0123456789"

@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
 from tests.vfs.test_both_kinds import at_replicas
 
@@ -59,7 +58,7 @@ async def test_it_fails_as_long_as_writes_wait_that_may_yet_be_stored(mount, blo
 async def test_it_tells_once_of_dropped_writes_although_their_writer_goes_on(mount):
     one = mount()
     handle, _ = await two_written(one)
-    handle.file.lose_writes(nfsstat3.NFS3ERR_IO)
+    one.files.drop_writes(handle.file, "a lock is lost")
     with pytest.raises(StatusError, match="NFS3ERR_IO"):
         await one.io.sync_all()
     await one.io.write(handle, 0, b"more")
@@ -103,7 +102,7 @@ async def test_it_syncs_closed_files_and_tells_once_that_one_has_failed(mount, m
 
     monkeypatch.setattr(os, "fsync", fsync)
     assert one.store.syncing.is_unsynced(good.file.object)
-    with pytest.raises(OSError, match="Errno 5"):
+    with pytest.raises(StatusError, match="NFS3ERR_IO"):
         await one.io.sync_all()
     assert not one.store.syncing.is_unsynced(good.file.object)
     await one.io.sync_all()

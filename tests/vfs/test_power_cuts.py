@@ -424,6 +424,7 @@ async def test_nothing_else_waits_for_the_disk(machine):
 async def test_a_write_during_a_sync_stays_unsynced(machine, monkeypatch):
     obj = await machine.file()
     handle = await machine.m.open(obj)
+    monkeypatch.setattr(machine.m.io, "_writes_never_wait", True)  # Only a mount's writes pass a commit.
     monkeypatch.setattr(os, "fsync", lambda _: trio.from_thread.run(machine.m.write, handle, 0, b"x"))
     await machine.m.io.fsync(handle)
     assert machine.store.syncing.is_unsynced(obj)
@@ -447,8 +448,9 @@ async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(ma
     assert PowerCuts(machine.folder).was_left_synced
 
 
-async def test_a_file_that_stays_open_is_synced_and_reported_in_time(machine, monkeypatch):
+async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, monkeypatch, nursery):
     monkeypatch.setattr(syncing, "CHECKPOINT_S", 0.01)
+    nursery.start_soon(machine.m.io.commit_regularly)
     async with machine.store.syncing.running():
         handle = await machine.m.open(await machine.m.create())
         await machine.m.write(handle, 0, b"a line")
