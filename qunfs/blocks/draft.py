@@ -69,6 +69,7 @@ class Draft:
         return max(self.held, len(self._patches) * BLOCK_BYTES)
 
     def write(self, offset: int, data: bytes) -> None:
+        """Even a write without bytes makes the file reach its offset."""
         self._put(offset, data)
         self.held += len(data) + _RANGE_BYTES
         if self.has_appends:
@@ -78,7 +79,7 @@ class Draft:
         """Write at the end, wherever that is going to be."""
         if not self.has_appends:
             self.appended_from = self.size
-            for offset, run in runs_of(self._patches):
+            for offset, run in self._runs():
                 self._note(offset, run)
         self._put(self.size, data)
         self.held += len(data) + _RANGE_BYTES
@@ -90,8 +91,11 @@ class Draft:
 
     def _put(self, offset: int, data: bytes) -> None:
         write(self._patches, offset, data)
-        if data:
-            self.end = max(self.end, offset + len(data))
+        self.end = max(self.end, offset + len(data))
+
+    def _runs(self) -> list[tuple[int, bytes]]:
+        """Return writes that make the same draft again."""
+        return [*runs_of(self._patches), (self.end, b"")] if self.end else []
 
     def rebase(self, base: Version) -> None:
         """Have the same writes come after another version."""
@@ -110,7 +114,7 @@ class Draft:
 
     def go_back(self, earlier: "Draft") -> None:
         """The base was made of an earlier draft without appends, and is void: have those writes come before these."""
-        steps = [*runs_of(earlier._patches), *(self._steps or runs_of(self._patches))]
+        steps = [*earlier._runs(), *(self._steps or self._runs())]
         self.begin_at(earlier.base)
         for offset, data in steps:
             if offset is None:

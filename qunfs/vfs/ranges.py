@@ -31,7 +31,7 @@ _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class Mode(IntFlag):
-    """Of fallocate(2).  Without PUNCH_HOLE or ZERO_RANGE it reserves space."""
+    """The flags of fallocate(2).  Without PUNCH_HOLE or ZERO_RANGE that call reserves space."""
 
     KEEP_SIZE = 0x01
     PUNCH_HOLE = 0x02
@@ -89,33 +89,31 @@ class Ranges:
     # --- changing -----------------------------------------------------------------------------------------------------
 
     async def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> None:
-        """fallocate(2).  Block servers set nothing aside, so replicated contents refuse to reserve."""
+        """fallocate(2).  Block servers set nothing aside, so to reserve is only to check that they have the space."""
         file, action, end = handle.file, mode & ~int(Mode.KEEP_SIZE), offset + length
-        if action not in (0, Mode.PUNCH_HOLE, Mode.ZERO_RANGE) or (not action and is_replicated(file)):
+        if action not in (0, Mode.PUNCH_HOLE, Mode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
-        if is_replicated(file):
-            await self._refresh(handle)
-            await self._write_zeros(handle, offset, end)
-        else:
+        await self._refresh(handle)
+        if not is_replicated(file):
             await self._layer.change_in_folder(handle, partial(_fallocate, action | Mode.KEEP_SIZE, offset, length))
-        if not mode & Mode.KEEP_SIZE:
-            await self._extend(handle, end)
-        if is_replicated(file):  # only a commit makes holes of zeros
+        elif action:
+            await self._write_zeros(handle, offset, end)
+        elif end > file.size:
             with self._files.kernel.waiting(handle):
-                await self._layer.report(file)
+                await self._layer.require_space(file, min(length, end - file.size))
+        if not mode & Mode.KEEP_SIZE:
+            await self._layer.extend(handle, end)
+        if is_replicated(file):  # Only a commit makes holes of zeros, and shows others the size.
+            with self._files.kernel.waiting(handle):
+                await self._layer.commit(file)
 
     async def _write_zeros(self, handle: Handle, start: int, end: int) -> None:
-        """Over all data in a range."""
+        """Write zeros over all data in a range, and leave its holes alone."""
         while start < min(end, handle.file.size):
             data = await self._first_data(handle, start, min(end, handle.file.size))
             for step in _steps(data):
                 await self._write(handle, step.start, bytes(len(step)))
             start = data.stop
-
-    async def _extend(self, handle: Handle, size: int) -> None:
-        """By a write: a truncation would cut the file if another mount has just made it longer."""
-        if size > handle.file.size:
-            await self._write(handle, size - 1, b"\0")
 
     async def _write(self, handle: Handle, offset: int, data: bytes) -> None:
         await self._layer.write(handle, offset, data, appends=False)
@@ -134,7 +132,7 @@ class Ranges:
                     await self._refresh(target)
                     await self._write_zeros(target, done + shift, data.start + shift)
                 if not data:
-                    await self._extend(target, end + shift)
+                    await self._layer.extend(target, end + shift)
                     done = end
                 for step in _steps(data[:left]):
                     read = await self._layer.read(source, step.start, len(step))

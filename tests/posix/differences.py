@@ -34,12 +34,6 @@ DIFFERENCES: Final = (
         (("execve", "set_id_program"),),
     ),
     Difference(
-        "With replicated contents `fallocate` reserves no space: EOPNOTSUPP. glibc's `posix_fallocate` then writes.",
-        "Block servers store blocks by their contents, so they can set nothing aside for bytes that are yet to come.",
-        (("fallocate", "fallocate"), ("fallocate", "keeping_the_size")),
-        only_replicated=True,
-    ),
-    Difference(
         "Reading and writing a fifo does not move its times.",
         "The kernel serves the pipe behind a fifo by itself and tells FUSE nothing of it.",
         (("read_write", "fifo_times"),),

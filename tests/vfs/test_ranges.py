@@ -124,11 +124,51 @@ async def test_local_contents_reserve_space(mount):
     assert handle.file.size == 0
 
 
-async def test_replicated_contents_refuse_to_reserve(mount):
-    one = mount()
-    with pytest.raises(StatusError) as raised:
-        await ranges_of(one).allocate(await new(one), 0, 0, 1)
-    assert raised.value.status is nfsstat3.NFS3ERR_NOTSUPP
+@pytest.mark.parametrize("flags", [os.O_RDWR, os.O_WRONLY, os.O_WRONLY | os.O_APPEND])
+@pytest.mark.parametrize(("mode", "size"), [(0, 1 << 40), (Mode.KEEP_SIZE, 4)])
+async def test_replicated_contents_preallocate_at_once_and_store_nothing(mount, blocks, flags, mode, size):
+    one, other = mount(), mount()
+    obj, sent = (await new(one, data=b"data")).file.object, blocks.sent
+    await ranges_of(one).allocate(await one.open(obj, flags), mode, 0, 1 << 40)
+    seen = await other.open(obj)
+    assert (seen.file.size, blocks.sent) == (size, sent)
+    assert await other.io.read(seen, 0, 6) == b"data\0\0"[:size]
+
+
+@pytest.mark.parametrize("theirs", [b"1234", b"12345678", b"123456789"])
+@pytest.mark.parametrize("call", ["allocate", "zero", "copy"])
+async def test_growing_changes_no_byte_of_a_commit_that_overtakes_it(mount, theirs, call):
+    one, other = mount(), mount()
+    handle, hole = await new(one), await new(one, b"hole")
+    await one.io.truncate(hole.file, sattr3(size=8), ALICE)
+    one.core.before_update.append(lambda: other.put(handle.file.object, theirs))
+    if call == "copy":
+        await ranges_of(one).copy(hole, 0, handle, 0, 8)
+    else:
+        await ranges_of(one).allocate(handle, Mode.ZERO_RANGE * (call == "zero"), 0, 8)
+    await one.io.flush(handle)
+    assert await other.get(handle.file.object) == theirs.ljust(8, b"\0")
+
+
+@pytest.mark.parametrize("appends_first", [False, True])
+async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_first):
+    one, other = mount(), mount()
+    handle = await one.open(obj := await one.create(), os.O_WRONLY | os.O_APPEND)
+    if appends_first:
+        await one.write(handle, 0, b"a")
+    await one.io.extend(handle, 5)
+    await one.write(handle, 0, b"b")
+    await other.put(obj, b"xy")
+    await one.io.flush(handle)
+    assert await other.get(obj) == (b"xya\0\0b" if appends_first else b"xy\0\0\0b")
+
+
+async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks):
+    one, blocks.capacity = mount(), 1 << 20
+    handle = await new(one)
+    with pytest.raises(OSError, match="no space"):
+        await ranges_of(one).allocate(handle, 0, 0, 2 << 20)
+    assert handle.file.size == 0
 
 
 async def test_a_copy_shares_its_blocks_and_stores_them_again_for_the_collector(mount, blocks):
