@@ -10,7 +10,7 @@ from contextvars import ContextVar
 
 import pyfuse3
 
-from qunfs.fuse_client.capabilities import AsSuperuser
+from qunfs.fuse_client.callers import AsSuperuser
 from qunfs.nfs.types import XATTR_CREATE, XATTR_REPLACE
 
 _implied: ContextVar[tuple[pyfuse3.RequestContext, int] | None] = ContextVar("implied", default=None)

@@ -83,7 +83,7 @@ class _Tracer:
         if len(self._backlog) >= _BACKLOG_MAX:
             self._left_out["dropped"] += 1
             return
-        program, is_wanted = self._program(requester())
+        program, is_wanted = self._program(max(requester(), 0))
         if is_wanted:
             self._backlog.append({"program": program, **_event(operation)})
         else:

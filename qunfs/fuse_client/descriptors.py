@@ -1,28 +1,33 @@
 """The numbers by which the kernel knows open files, and the requests that name nothing else."""
 
 import os
-from collections.abc import Coroutine, Iterator
-from typing import Any, Final
+from collections.abc import Iterator
+from typing import Final
 
-from qunfs.fuse_client.binding.hooks import current
-from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.binding.handlers import Answer
+from qunfs.fuse_client.binding.interrupts import interruptible
+from qunfs.fuse_client.binding.requests import Allocate, Copy, Flush, Read, Seek, Write
 from qunfs.fuse_client.direct_writes import DirectWrites
 from qunfs.fuse_client.kernel_caches import KernelCaches
 from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.set_id import SET_ID, SetIdBits
+from qunfs.nfs.types import nfsstat3
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.ranges import Ranges
 
 
 class Descriptors:
-    """Of one mount.  Where it can, a method hands on the file layer's coroutine, which saves one of its own."""
+    """Serves a mount's open files.  Where it can, a method hands on another's coroutine, which saves one of its own."""
 
     def __init__(
         self,
         handles: dict[int, Handle],
         numbers: Iterator[int],
         layer: FileLayer,
+        ranges: Ranges,
         kernel: KernelCaches,
         pages: KernelPages,
         set_id: SetIdBits,
@@ -31,6 +36,9 @@ class Descriptors:
     ) -> None:
         self._handles, self._numbers, self._has_roots = handles, numbers, has_roots
         self._layer, self._kernel, self._pages, self._set_id = layer, kernel, pages, set_id
+        self._ranges = ranges
+        self._openers: dict[int, int] = {}
+        """The threads that have opened the handles that can map.  Most likely they wait for a mapping's pages."""
         self._direct_writes = DirectWrites(pages.drop_for)
         self.writers: Final[dict[OpenFile, set[int]]] = {}
         """The numbers of the handles for writing of which no descriptor has been closed yet."""
@@ -38,7 +46,8 @@ class Descriptors:
     def register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> int:
         """Give a new handle the number by which the kernel will refer to it."""
         number = next(self._numbers)
-        handle.thread = thread
+        if handle.can_map:
+            self._openers[number] = thread
         self._handles[number] = handle
         fills = is_new and not self._has_roots and flags & os.O_ACCMODE == os.O_WRONLY
         handle.is_direct = (fills or is_direct(handle)) and not flags & os.O_DSYNC  # see _synced
@@ -52,66 +61,88 @@ class Descriptors:
             if not writers:
                 del self.writers[handle.file]
 
-    def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
-        handle = self._handles[fh]
-        handle.caller, handle.file.is_paged = current.thread, True
-        return (self._layer if handle.file.replicated is None else self._pages).read(handle, off, size)
+    def read(self, request: Read) -> Answer[bytes]:
+        handle = self._handles[request.fh]
+        if handle.file.replicated is not None:
+            return self._pages.read(handle, request.offset, request.size, request.thread)
+        handle.file.is_paged = True
+        return self._layer.read(handle, request.offset, request.size)
 
-    def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
-        handle = self._handles[fh]
-        handle.caller = current.thread
-        if handle.file.known.mode & SET_ID and not current.mapped:
-            return self._write_without_set_id(handle, off, buf, current.flags, current.thread)
-        return self._write(handle, off, buf, current.flags, current.thread, bool(current.mapped))
+    def write(self, request: Write) -> Answer[int]:
+        handle = self._handles[request.fh]
+        if request.mapped:
+            return self._write_pages(handle, request)
+        if handle.file.known.mode & SET_ID:
+            return self._write_without_set_id(handle, request)
+        return self._write(handle, request)
 
-    async def _write_without_set_id(self, handle: Handle, off: int, buf: bytes, flags: int, thread: int) -> int:
-        await self._set_id.before_change(handle)
-        return await self._write(handle, off, buf, flags, thread, False)
+    async def _write_pages(self, handle: Handle, request: Write) -> int:
+        with interruptible(self._openers.get(request.fh, 0)):
+            return await self._layer.watch_pages(handle.file, self._write(handle, request))
 
-    def _write(
-        self, handle: Handle, off: int, buf: bytes, flags: int, thread: int, mapped: bool
-    ) -> Coroutine[Any, Any, int]:
+    async def _write_without_set_id(self, handle: Handle, request: Write) -> int:
+        await self._set_id.before_change(handle, request)
+        return await self._write(handle, request)
+
+    def _write(self, handle: Handle, request: Write) -> Answer[int]:
+        offset, data, flags, mapped = request.offset, request.data, request.flags, request.mapped
         if handle.file.replicated is None:
-            appends = self._kernel.is_append(handle.file, off, flags)
+            appends = self._kernel.is_append(handle.file, offset, flags)
             if mapped:
-                buf = self._direct_writes.brought_up_to_date(handle.file, off, buf)
-            writing = self._layer.write(handle, off, buf, appends=appends)
+                data = self._direct_writes.brought_up_to_date(handle.file, offset, data)
+            writing = self._layer.write(handle, offset, data, appends=appends)
             if handle.is_direct and not mapped:
-                writing = self._direct_writes.outdating(handle, off, b"" if appends else buf, writing)
+                writing = self._direct_writes.outdating(handle, offset, b"" if appends else data, writing)
             else:
                 handle.file.is_paged = True
         else:
-            writing = self._pages.write(handle, off, buf, flags, thread, mapped=mapped)
-        if mapped:
-            return self._layer.watch_pages(handle.file, writing)
+            writing = self._pages.write(handle, offset, data, flags, request.thread, mapped=mapped)
         return self._synced(handle, writing) if handle.is_direct and flags & os.O_DSYNC else writing
 
-    async def _synced(self, handle: Handle, writing: Coroutine[Any, Any, int]) -> int:
-        """RWF_DSYNC or RWF_SYNC.  Only after a write through its pages does the kernel send an fsync itself."""
+    async def _synced(self, handle: Handle, writing: Answer[int]) -> int:
+        """Serve RWF_DSYNC or RWF_SYNC.  The kernel sends an fsync itself only after a write through its pages."""
         written = await writing
         handle.file.note_append(False)
-        with self._kernel.waiting(handle):
-            await self._layer.fsync(handle)
+        await self._layer.fsync(handle)
         return written
 
-    def flush(self, fh: int, locks: MountLocks | None) -> Coroutine[Any, Any, None]:
-        handle = self._handles[fh]
-        handle.caller = current.thread
-        self._stop_writing(handle, fh)  # here, since the release may come after the program's next call
-        self._pages.returned(handle.file, current.thread)
+    async def allocate(self, request: Allocate) -> None:
+        handle = self._handles[request.fh]
+        await self._set_id.before_change(handle, request)
+        await self._ranges.allocate(handle, request.mode, request.offset, request.length)
+
+    async def copy(self, request: Copy) -> int:
+        source, target = self._handles[request.source_fh], self._handles[request.fh]
+        await self._set_id.before_change(target, request)
+        return await self._ranges.copy(source, request.source_offset, target, request.offset, request.length)
+
+    async def seek(self, request: Seek) -> int:
+        """The kernel sends what mappings have changed before it allocates or copies, but not before it seeks."""
+        handle, offset, hole = self._handles[request.fh], request.offset, request.finds_hole
+        found = await self._ranges.seek(handle, offset, hole=hole)
+        if handle.file.can_be_mapped and found != (handle.file.size if hole else offset):
+            await self._pages.write_back(handle.file)
+            found = await self._ranges.seek(handle, offset, hole=hole)
+        if found is None:
+            raise StatusError(nfsstat3.NFS3ERR_NXIO)
+        return found
+
+    def flush(self, request: Flush, locks: MountLocks | None) -> Answer[None]:
+        handle = self._handles[request.fh]
+        self._stop_writing(handle, request.fh)  # here, since the release may come after the program's next call
+        self._pages.returned(handle.file, request.thread)
         if locks is not None and handle.file.object in locks.owners:
-            return locks.flush(handle.file.object, current.owner, self._layer.flush(handle))
+            return locks.flush(handle.file.object, request.owner, self._layer.flush(handle))
         return self._layer.flush(handle)
 
-    async def fsync(self, fh: int) -> None:
+    def fsync(self, fh: int) -> Answer[None]:
         self._handles[fh].file.note_append(False)  # the kernel keeps an fsync apart from writes
-        with interruptible(current.thread, True):
-            await self._layer.fsync(self._handles[fh])
+        return self._layer.fsync(self._handles[fh])
 
-    async def release(self, fh: int, locks: MountLocks | None) -> None:
+    def release(self, fh: int, locks: MountLocks | None) -> Answer[None]:
         handle = self._handles.pop(fh)
+        self._openers.pop(fh, None)
         self._stop_writing(handle, fh)
         if locks is not None and handle.file.object in locks.owners:
             locks.release(handle.file.object, fh)
-        with interruptible(NO_THREAD):  # behind a dozen releases that wait, the kernel holds back reads
-            await self._layer.release(handle)
+        return self._layer.release(handle)

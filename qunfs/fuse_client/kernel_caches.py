@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from qunfs.base.recent import remember
 from qunfs.blocks.draft import Version
 from qunfs.fuse_client.append_calls import Part
-from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
@@ -67,9 +66,6 @@ class KernelCaches(Kernel):
         """Files of which it has pages that lack a direct write.  It must not take their new size before those go."""
         self._paged: OrderedDict[int, Version] = OrderedDict()
         """The version of which the kernel has pages, where it is certain that it has no others."""
-
-    def waiting(self, handle: Handle, /) -> interruptible:
-        return interruptible(handle.caller or handle.thread)
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 

@@ -109,8 +109,7 @@ class KernelPages:
         """The same as :meth:`refresh` for local contents, while the handle's program waits."""
         self._kernel.outdated.append(handle.file.object)
         try:
-            with self._kernel.waiting(handle):
-                await self._drop(handle.file)
+            await self._drop(handle.file)
         finally:
             self._kernel.outdated.remove(handle.file.object)
 
@@ -130,9 +129,9 @@ class KernelPages:
         self._kernel.invalidate(file.object)
         had.dropped = max(had.dropped, given)
 
-    async def read(self, handle: Handle, offset: int, size: int) -> bytes:
+    async def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> bytes:
         """A short answer makes the kernel lower its size.  After an error it asks once more."""
-        had, thread = self._kernel.size_of(handle.file.object), handle.caller
+        had = self._kernel.size_of(handle.file.object)
         news, had.is_read = had.news, True
         self._has_woken(handle.file, thread)
         had.given += 1
@@ -171,11 +170,10 @@ class KernelPages:
             had.part, part.answered = part, trio.current_time()
         if direct and file.handles > 1 and had.is_read and not (len(data) >= FULL_BYTES and had.followers):
             had.is_read = False  # the kernel has dropped the page before it asked, but a reader may have been quick
-            with self._kernel.waiting(handle):
-                if len(data) < FULL_BYTES:  # or the next read would commit, with its page locked
-                    file.note_append(False)
-                    await self._layer.catch_up(file)
-                await self._drop(file)
+            if len(data) < FULL_BYTES:  # or the next read would commit, with its page locked
+                file.note_append(False)
+                await self._layer.catch_up(file)
+            await self._drop(file)
         return written
 
     async def _before_part(self, handle: Handle, part: Part) -> Callable[[], None] | None:
@@ -188,8 +186,7 @@ class KernelPages:
             is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
             file.note_append(False)
             if is_awaited:
-                with self._kernel.waiting(handle):
-                    await self._layer.catch_up(file)
+                await self._layer.catch_up(file)
             return None
 
         def require_uncut() -> None:

@@ -9,8 +9,6 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.binding import hooks
-from qunfs.fuse_client.binding.hooks import current
 from qunfs.fuse_client.binding.requests import Conflict, LockRequest
 from qunfs.fuse_client.purposes import call_of
 from qunfs.locks.errors import Deadlock
@@ -34,21 +32,21 @@ _Owner = tuple[int, Kind]
 
 
 class MountLocks:
-    """The LockHandler of a mount."""
+    """Answers the kernel's requests about locks."""
 
     def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], names: NameCache) -> None:
         self._locks, self._locker, self._handles, self._names = locks, locks.locker, handles, names
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
         """By file, those who may have locks on it, each with the handle that it has last locked through."""
 
-    def at_once(self) -> bool:
-        """Serve the current request if it is the commonest: for a record lock, with nothing to wait for or to tell."""
-        start, kind, handle = current.offset, current.flags, self._handles.get(current.fh)
-        if current.kind != hooks.Kind.SETLK or handle is None or start == _WAL_RANGE[0]:
+    def at_once(self, request: LockRequest) -> bool:
+        """Serve a request if it is the commonest: for a record lock, with nothing to wait for or to tell."""
+        start, kind, handle = request.start, request.kind, self._handles.get(request.fh)
+        if handle is None or start == _WAL_RANGE[0]:
             return False
-        file, who, owner = handle.file, handle.credentials, (current.owner, Kind.RECORD)
-        end, exclusive = start + current.length if current.length else END, kind == fcntl.F_WRLCK
-        lock = Lock(file.object, owner, start, end, exclusive, Kind.RECORD, current.pid, None, b"", False, who.uid)
+        file, who, owner = handle.file, handle.credentials, (request.owner, Kind.RECORD)
+        end, exclusive = request.end, kind == fcntl.F_WRLCK
+        lock = Lock(file.object, owner, start, end, exclusive, Kind.RECORD, request.pid, None, b"", False, who.uid)
         keeper = self._locker.keepers.get(file.object)
         if keeper is None:
             return False
@@ -56,7 +54,7 @@ class MountLocks:
             return self._locks.has_nothing_to_tell(file) and keeper.unlock_at_once(lock)
         if not keeper.take_at_once(lock, who):
             return False
-        self.owners.setdefault(lock.obj, {})[owner] = current.fh
+        self.owners.setdefault(lock.obj, {})[owner] = request.fh
         return True
 
     async def getlk(self, request: LockRequest) -> Conflict | None:

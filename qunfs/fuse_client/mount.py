@@ -7,7 +7,6 @@ import os
 import re
 import select
 import stat
-import tempfile
 import threading
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -16,19 +15,19 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-import pyfuse3
 import trio
 
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HoldingClient
-from qunfs.fuse_client.binding import hooks, interrupts
+from qunfs.fuse_client.binding import interrupts, session
 from qunfs.fuse_client.binding.notifications import to_kernel
+from qunfs.fuse_client.callers import CredentialCache
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.fuse_client.subtree import confine, find_top
 from qunfs.host import mounts
-from qunfs.host.fuse_checks import DEVICE, require_fusermount
+from qunfs.host.fuse_checks import DEVICE as DEVICE
 from qunfs.host.processes import followed
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import open_folder
@@ -51,8 +50,11 @@ FINISH_S: Final = 2.0
 FINAL_REPORT_S: Final = 5.0
 """How long sizes of files that are still open may take to be reported at the end; the next mount reports the rest."""
 
-_TASKS_MAX: Final = 1 << 22
-"""As many as Linux has threads: however many requests wait, one more task must read interrupts and unlocks."""
+_REASONS: Final = {
+    nfsstat3.NFS3ERR_NOENT: "does not exist; make it on a mount of the whole tree",
+    nfsstat3.NFS3ERR_ACCES: "is in a directory that you may not search; mount as a user who may",
+    nfsstat3.NFS3ERR_NAMETOOLONG: "has a name of more than 255 bytes; correct the path",
+}
 
 _one_session: Final = threading.Lock()  # pyfuse3 keeps its session in global variables
 
@@ -64,7 +66,7 @@ class MountOptions:
     attr_timeout: float = 1.0
     """How long attributes may be believed without asking the replicas again; 0: always ask."""
     entry_timeout: float = 1.0
-    """The same for what a name is bound to, or that it is bound to nothing."""
+    """How long it may be believed that a name is bound to an object, or to nothing."""
     allow_other: bool | None = None
     """Whether other users may use the mount; None: if the superuser mounts."""
     revalidate: bool = True
@@ -75,9 +77,9 @@ class MountOptions:
     fsname: str = "qunfs"
     """What the mount table shows as the device."""
     delegations: Mode = Mode.WRITE_THROUGH
-    """It takes a :class:`HoldingClient`; and a time-out of 0, which says to ask always, turns them off."""
+    """Delegations need a :class:`HoldingClient`.  A time-out of 0 means to ask always, and so turns them off."""
     flags: frozenset[str] = frozenset()
-    """What the kernel is told, such as ``ro``."""
+    """Options that go to the kernel, such as ``ro``."""
     patience: float = math.inf
     """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
     subdir: str = ""
@@ -86,14 +88,14 @@ class MountOptions:
     """Whether locks hold only within this mount, as they do without a :class:`HoldingClient`."""
 
     def fuse_options(self) -> set[str]:
-        """The options for libfuse."""
+        """Return the options for libfuse."""
         others = os.geteuid() == 0 if self.allow_other is None else self.allow_other
         options = {"default_permissions", f"fsname={_escaped(self.fsname)}", "subtype=qunfs", *self.flags}
         return options | {"allow_other"} if others else options
 
 
 def _escaped(value: str) -> str:
-    """For libfuse, where a comma ends an option; and pyfuse3 passes on nothing but ASCII."""
+    """Escape an option's value: a comma would end it, and pyfuse3 passes on nothing but ASCII."""
     return re.sub(rb"[^ -~]|[,\\]", lambda found: b"\\%03o" % ord(found[0]), os.fsencode(value)).decode()
 
 
@@ -108,7 +110,7 @@ async def serve(
     blocks: BlockAccess | None = None,
     gauges: dict[str, Callable[[], int]] | None = None,
 ) -> None:
-    """Mount, and serve until unmounted from outside or cancelled; unmounted it is in any case when this returns.
+    """Mount, and serve until unmounted from outside or cancelled.  The mount is always gone when this returns.
 
     ``on_ready`` is called once the kernel talks to the mount, ``give_up`` with a task that waits for the service on
     behalf of a program that is being killed.  ``client`` is the one beneath the service, for delegations.
@@ -147,15 +149,31 @@ async def serve(
                 await operations.recover()
                 if locks is not None:
                     operations.use_locks(locks)
-                if top != ROOT:
-                    confine(operations, top)
                 if gauges is not None:
                     gauges["open files"] = operations.open_files
-                await _Session(operations, mountpoint, give_up).run(options, on_ready)
+                await _Session(operations, mountpoint, give_up).run(options, top, on_ready)
         finally:
             store.close()
     finally:
         _one_session.release()
+
+
+async def find_top(service: MetadataService, subdir: str) -> int:
+    """Return the directory that ``-o subdir`` names.  Raises LocalError."""
+    obj, path, own = ROOT, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
+    for name in (part for part in subdir.split("/") if part not in ("", ".")):
+        found, path = await service.lookup(own, obj, os.fsencode(name)), f"{path}/{name}"
+        if found.obj_attributes is None:
+            reason = _REASONS.get(found.status, f"cannot be looked up ({found.status.name}); try again")
+        elif found.obj_attributes.type is ftype3.NF3LNK:
+            reason = "is a symbolic link; give the path that it leads to"
+        elif found.obj_attributes.type is not ftype3.NF3DIR:
+            reason = "is not a directory; give the path of one"
+        else:
+            obj = found.object
+            continue
+        raise LocalError(f"-o subdir={subdir}: {path} {reason}")
+    return obj
 
 
 async def _check(mountpoint: Path, contents: Path) -> None:
@@ -195,9 +213,10 @@ class _Session:
         self._detached = False
         self._device: str | None = None
 
-    async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
+    async def run(self, options: MountOptions, top: int, on_ready: Callable[[], None]) -> None:
         """Mount, serve, unmount."""
-        device_fd = self._mount(options)
+        has_locks = self._operations.locks is not None
+        device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), top=top, locks=has_locks)
         self._device = mounts.device_at(self._mountpoint)
         try:
             async with trio.open_nursery() as nursery:
@@ -208,41 +227,13 @@ class _Session:
                     nursery.start_soon(self._operations.ahead.run)
                     nursery.start_soon(self._operations.commit_regularly)
                     nursery.start_soon(self._announce, on_ready)
-                    await pyfuse3.main(max_tasks=_TASKS_MAX)
+                    await session.answer_requests()
                 self._ended.set()
                 nursery.cancel_scope.cancel()
         finally:
-            pyfuse3.close(unmount=not self._detached)
-            hooks.forget()
+            session.end(unmount=not self._detached)
             with trio.move_on_after(FINAL_REPORT_S, shield=True):
                 await self._operations.close()
-
-    def _mount(self, options: MountOptions) -> int:
-        """Mount, and find the descriptor of the kernel's device."""
-        hooks.install(interrupts.interrupted, locks=self._operations.locks is not None)
-        before = _device_descriptors()
-        with _StderrCapture() as said:
-            try:
-                pyfuse3.init(self._operations, str(self._mountpoint), options.fuse_options())
-                failed = False
-            except RuntimeError:  # libfuse has said why, on standard error
-                failed = True
-        if failed:
-            reason = " / ".join(said.text.split("\n")) or "no reason given"
-            if os.geteuid() != 0:  # root mounts without it
-                require_fusermount()
-                if "not permitted" in reason:
-                    reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
-            raise LocalError(f"{self._mountpoint}: cannot be mounted: {reason}")
-        fresh = _device_descriptors() - before
-        try:
-            hooks.require_installed()
-            if len(fresh) != 1:
-                raise LocalError(f"{DEVICE}: {len(fresh)} descriptors after mounting {self._mountpoint}; expected one")
-        except LocalError:
-            pyfuse3.close()
-            raise
-        return fresh.pop()
 
     async def _announce(self, on_ready: Callable[[], None]) -> None:
         await self._operations.started.wait()
@@ -271,7 +262,7 @@ class _Session:
 
 
 async def _finish_when_disconnected(device_fd: int, serving: trio.CancelScope) -> None:
-    """The kernel has dropped the mount: nobody waits for the answers of requests that still run."""
+    """End the requests that still run when the kernel has dropped the mount, since nobody waits for them."""
     poll = select.poll()
     poll.register(device_fd, 0)
     while not any(events & select.POLLERR for _, events in poll.poll(0)):  # noqa: ASYNC110 - it tells nobody
@@ -279,33 +270,3 @@ async def _finish_when_disconnected(device_fd: int, serving: trio.CancelScope) -
     await trio.sleep(FINISH_S)
     log.warning("unmounted while requests were waiting for replicas: they are given up")
     serving.cancel()
-
-
-def _device_descriptors() -> set[int]:
-    found = set()
-    for name in os.listdir("/proc/self/fd"):
-        try:
-            if os.readlink(f"/proc/self/fd/{name}") == DEVICE:
-                found.add(int(name))
-        except FileNotFoundError:  # the listing's own
-            continue
-    return found
-
-
-class _StderrCapture:
-    """What is written to descriptor 2 meanwhile: the only place where libfuse says what is wrong."""
-
-    text = ""
-
-    def __enter__(self) -> "_StderrCapture":
-        self._file = tempfile.TemporaryFile()
-        self._saved = os.dup(2)
-        os.dup2(self._file.fileno(), 2)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.dup2(self._saved, 2)
-        os.close(self._saved)
-        self._file.seek(0)
-        self.text = self._file.read().decode(errors="replace").strip()
-        self._file.close()

@@ -10,8 +10,8 @@ import pyfuse3
 
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.callers import SUPERUSER
 from qunfs.fuse_client.creating import flags_of_creation
-from qunfs.fuse_client.credentials import SUPERUSER
 from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.getattr import AttributeReader

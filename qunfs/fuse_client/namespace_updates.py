@@ -10,8 +10,7 @@ import pyfuse3
 
 from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.cache_updates import CacheUpdates
-from qunfs.fuse_client.capabilities import owner_of_new
-from qunfs.fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.callers import CredentialCache, owner_of_new
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.paths import Paths
 from qunfs.nfs.service import MetadataService

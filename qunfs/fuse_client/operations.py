@@ -7,32 +7,45 @@ The handlers pass the work on:
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
-* ``lock_requests``, ``range_requests``: what pyfuse3 has no handler for
+* ``locks``: record locks and flocks
 * ``descriptors``, ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
-attributes (``default_permissions``) and by the replicas from the credentials.  ``capabilities`` recognizes a refused
-request by the name of its handler, those with an underscore included.
+attributes (``default_permissions``) and by the replicas from the credentials.  ``checked`` declares what the
+kernel has checked, so that ``callers`` can account for groups and capabilities.
 """
 
 import errno
 import os
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from itertools import count
-from typing import Any, Final
+from typing import Final
 
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.binding import requests
-from qunfs.fuse_client.binding.handlers import fuse_error, handler, prompt_handler
-from qunfs.fuse_client.binding.hooks import Kind, current
-from qunfs.fuse_client.binding.interrupts import interruptible
+from qunfs.fuse_client.binding.attributes import in_kernel
+from qunfs.fuse_client.binding.handlers import Answer, Handlers, T, fuse_error, handler, prompt_handler
+from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
 from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
-from qunfs.fuse_client.capabilities import AsSuperuser, Capabilities, caller_of, needed_to_open, owner_of_new
-from qunfs.fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.callers import (
+    Callers,
+    CredentialCache,
+    caller_of,
+    checked,
+    needed_to_open,
+    owner_of_new,
+    require_listable,
+    to_create,
+    to_have,
+    to_link,
+    to_open,
+    to_remove,
+    to_rename,
+    to_set,
+)
 from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.descriptors import Descriptors
 from qunfs.fuse_client.directories import Directories, OpenDirectory
@@ -44,17 +57,16 @@ from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
 from qunfs.fuse_client.paths import Paths, retried
-from qunfs.fuse_client.range_requests import RangeRequests
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.fuse_client.setattr import AttributeWriter
 from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.nfs.types import fattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
-from qunfs.objects.permissions import granted, is_superuser
+from qunfs.objects.permissions import READ, SEARCH, WRITE, granted, is_superuser
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
@@ -70,7 +82,7 @@ _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 """Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
 
 
-class QunfsOperations(pyfuse3.Operations):
+class QunfsOperations(Handlers):
     """The request handlers of one mount."""
 
     supports_dot_lookup = True
@@ -105,12 +117,12 @@ class QunfsOperations(pyfuse3.Operations):
         """Without one the kernel keeps locks to itself."""
 
         self._credentials = credentials = CredentialCache()
-        self._capabilities = Capabilities(service)
         self._cache = AttributeCache(attr_timeout)
         self._kernel = kernel = KernelCaches(void_in_kernel, shared=replication is not None)
         self._names = names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
         self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
         files.keeps_atimes = noatime
+        self.callers: Final = Callers(service, files, credentials)
         self._directories = directories = Directories(service, files, names)
         self.ahead: Final = directories.ahead
         self._last_lookup = LastLookup(self._cache.now)
@@ -120,9 +132,15 @@ class QunfsOperations(pyfuse3.Operations):
         self._pages = KernelPages(kernel, files, self._layer)
         set_id = SetIdBits(service, files, self._layer, credentials)
         self._descriptors = Descriptors(
-            self._handles, self._numbers, self._layer, kernel, self._pages, set_id, has_roots=replication is not None
+            self._handles,
+            self._numbers,
+            self._layer,
+            Ranges(self._layer, files),
+            kernel,
+            self._pages,
+            set_id,
+            has_roots=replication is not None,
         )
-        self._range_requests = RangeRequests(Ranges(self._layer, files), self._pages, self._handles, set_id)
         self._attributes = attributes = AttributeReader(service, files, entry_timeout)
         self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
         self._opener = Opener(
@@ -145,7 +163,7 @@ class QunfsOperations(pyfuse3.Operations):
             revalidate=revalidate,
         )
         self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches, self.paths)
-        self._directory_reader = DirectoryReader(directories, attributes, self._capabilities)
+        self._directory_reader = DirectoryReader(directories, attributes)
         self._xattrs = ExtendedAttributes(service, files, credentials, caches)
 
     def use_locks(self, locks: FileLocks) -> None:
@@ -172,6 +190,7 @@ class QunfsOperations(pyfuse3.Operations):
         for inode, _ in inode_list:
             if not (self._files.is_held(inode) and self._dentries.void(inode)):  # it also gives single lookups back
                 self._files.forgotten(inode)
+                in_kernel.of.pop(inode, None)
 
     @prompt_handler
     def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
@@ -181,20 +200,6 @@ class QunfsOperations(pyfuse3.Operations):
             setattr(data, name, getattr(room, name))
         data.f_namemax = NAME_MAX
         return data
-
-    async def other_context(
-        self, request: str, arguments: Sequence[Any], ctx: pyfuse3.RequestContext, status: nfsstat3
-    ) -> pyfuse3.RequestContext | AsSuperuser | None:
-        """The context in which :func:`handler` retries a refused request; None if the refusal stands.
-
-        It is the caller's own if its groups have changed, or the superuser's if a capability allows the request.
-        """
-        if self._credentials.renew(ctx):
-            return ctx
-        caller = self._credentials.of(ctx)
-        if await self._capabilities.allow(request, arguments, status, ctx.pid, caller):
-            return AsSuperuser(ctx, caller)
-        return None
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
@@ -222,6 +227,7 @@ class QunfsOperations(pyfuse3.Operations):
         return await self._pages.before_answer(self._attributes.entry(attributes, asked), ctx.pid)
 
     @handler
+    @checked(to_set)
     async def setattr(
         self,
         inode: int,
@@ -234,14 +240,13 @@ class QunfsOperations(pyfuse3.Operations):
             truncate = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
             return await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
         file = self._files.find(inode)
-        if fields.update_size or file is None:
-            return await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
-        if fields.update_mtime:  # or pages that have changed before would move the time when they come
-            await self._pages.write_back(file)
-        defers = self._gathering.joins_changes and file in self._descriptors.writers
+        if fields.update_mtime and not fields.update_size and file is not None:
+            await self._pages.write_back(file)  # or pages that have changed before would move the time when they come
+        defers = self._gathering.joins_changes and not fields.update_size and file in self._descriptors.writers
         with self._gathering.deferring(inode) if defers else nullcontext():
             entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
-        return await self._pages.before_answer(entry)
+        in_kernel.former_owners.pop(inode, None)
+        return entry if fields.update_size else await self._pages.before_answer(entry)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
@@ -261,6 +266,7 @@ class QunfsOperations(pyfuse3.Operations):
             return kept
 
     @handler
+    @checked(to_have(SEARCH))
     async def _lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         credentials = self._credentials.of(ctx)
         if name == b".":
@@ -273,24 +279,28 @@ class QunfsOperations(pyfuse3.Operations):
         return await self._opener.readlink(self._service, inode, self._credentials.of(ctx), ctx.pid)
 
     @handler
+    @checked(to_create)
     async def mknod(
         self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         return await self._namespace.mknod(parent_inode, name, mode, rdev, ctx)
 
     @handler
+    @checked(to_have(WRITE | SEARCH))
     async def mkdir(
         self, parent_inode: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         return await self._namespace.mkdir(parent_inode, name, mode, ctx)
 
     @handler
+    @checked(to_have(WRITE | SEARCH))
     async def symlink(
         self, parent_inode: int, name: bytes, target: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
         return await self._namespace.symlink(parent_inode, name, target, ctx)
 
     @handler
+    @checked(to_link)
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
@@ -299,6 +309,7 @@ class QunfsOperations(pyfuse3.Operations):
         return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
 
     @handler
+    @checked(to_remove)
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode, name)
@@ -307,11 +318,13 @@ class QunfsOperations(pyfuse3.Operations):
         await self._unlinking.run(parent_inode, name, self._credentials.of(ctx), unlink)
 
     @handler
+    @checked(to_remove)
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         await self._directories.removals.before(parent_inode, name, self._credentials.of(ctx), ctx.pid, self.paths)
         await self._namespace.rmdir(parent_inode, name, ctx)
 
     @handler
+    @checked(to_rename)
     async def rename(
         self,
         parent_inode_old: int,
@@ -333,6 +346,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     @retried(opens=True)
     @handler
+    @checked(to_create)
     async def create(
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
@@ -374,6 +388,7 @@ class QunfsOperations(pyfuse3.Operations):
 
     @retried(opens=True)
     @handler
+    @checked(to_open)
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
         handle = await self._opener.open(inode, flags, credentials, ctx.pid)
@@ -388,32 +403,45 @@ class QunfsOperations(pyfuse3.Operations):
         return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct, keep_cache=handle.keeps_pages)
 
     @handler
-    def read(self, fh: int, off: int, size: int) -> Coroutine[Any, Any, bytes]:
-        return self._descriptors.read(fh, off, size)
+    def on_read(self, request: Read) -> Answer[bytes]:
+        return self._descriptors.read(request)
 
     @handler
-    def write(self, fh: int, off: int, buf: bytes) -> Coroutine[Any, Any, int]:
-        return self._descriptors.write(fh, off, buf)
+    def on_write(self, request: Write) -> Answer[int]:
+        return self._descriptors.write(request)
 
     @handler
-    def flush(self, fh: int) -> Coroutine[Any, Any, None]:
-        return self._descriptors.flush(fh, self.locks)
+    def on_copy(self, request: Copy) -> Answer[int]:
+        return self._descriptors.copy(request)
 
     @handler
-    def fsync(self, fh: int, datasync: bool) -> Coroutine[Any, Any, None]:  # noqa: ARG002 - the size goes either way
+    def on_allocate(self, request: Allocate) -> Answer[None]:
+        return self._descriptors.allocate(request)
+
+    @handler
+    def on_seek(self, request: Seek) -> Answer[int]:
+        return self._descriptors.seek(request)
+
+    @handler
+    def on_flush(self, request: Flush) -> Answer[None]:
+        return self._descriptors.flush(request, self.locks)
+
+    @handler
+    def fsync(self, fh: int, datasync: bool) -> Answer[None]:  # noqa: ARG002 - the size goes either way
         return self._descriptors.fsync(fh)
 
     @handler
-    def release(self, fh: int) -> Coroutine[Any, Any, None]:
+    def release(self, fh: int) -> Answer[None]:
         return self._descriptors.release(fh, self.locks)
 
     # --- directories --------------------------------------------------------------------------------------------------
 
     @retried(opens=True)
     @handler
+    @checked(to_have(READ))
     async def opendir(self, inode: int, ctx: pyfuse3.RequestContext) -> int:
+        require_listable(ctx, inode)
         number = next(self._numbers)
-        self._credentials.renew(ctx)  # readdir gets no context, so it cannot read the caller's groups again
         await self._opener.opendir(inode, self._credentials.of(ctx), ctx.pid)
         self._listings[number] = self._directories.open(inode, self._credentials.of(ctx), ctx.pid)
         return number
@@ -426,8 +454,7 @@ class QunfsOperations(pyfuse3.Operations):
     async def fsyncdir(self, fh: int, datasync: bool) -> None:
         """SQLite's fdatasync, at each transaction, wants only the names."""
         is_below = partial(self._attributes.places.may_be_below, self._listings[fh].object, self._top)
-        with interruptible(current.thread, True):
-            await (self._gathering.sync() if datasync else self._layer.sync_all(is_below))
+        await (self._gathering.sync() if datasync else self._layer.sync_all(is_below))
 
     @prompt_handler
     def releasedir(self, fh: int) -> None:
@@ -435,21 +462,18 @@ class QunfsOperations(pyfuse3.Operations):
 
     # --- extended attributes ------------------------------------------------------------------------------------------
 
-    async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
-        if not name:
-            return await self._other_request(inode, ctx)
+    async def on_getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         require_served(name)
         return await self._getxattr(inode, name, ctx)
 
     @handler
+    @checked(to_have(READ))
     async def _getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
         return await self._xattrs.getxattr(inode, name, ctx)
 
-    async def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._setxattr(inode, name, value, current.flags, ctx)
-
     @handler
-    async def _setxattr(self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext) -> None:
+    @checked(to_have(WRITE))
+    async def on_setxattr(self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext) -> None:
         await self._xattrs.setxattr(inode, name, value, flags, ctx)
 
     @handler
@@ -457,30 +481,26 @@ class QunfsOperations(pyfuse3.Operations):
         return await self._xattrs.listxattr(inode, ctx)
 
     @handler
+    @checked(to_have(WRITE))
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         await self._xattrs.removexattr(inode, name, ctx)
 
-    # --- requests for which pyfuse3 has no handler (hooks.py) ---------------------------------------------------------
+    # --- locks --------------------------------------------------------------------------------------------------------
 
-    async def _other_request(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
-        if current.kind > Kind.FLOCK:
-            return await self._range()
-        try:
-            return b"" if self.locks is not None and self.locks.at_once() else await self._lock(ctx, inode)
-        except Exception as error:
-            raise fuse_error("lock", error) from None
+    def locks_at_once(self, request: LockRequest) -> bool:
+        return self.locks is not None and self.locks.at_once(request)
 
-    @handler
-    def _range(self) -> Coroutine[Any, Any, bytes]:
-        return self._range_requests.answer()
-
-    @handler
-    async def _lock(self, ctx: pyfuse3.RequestContext, inode: int) -> bytes:
-        """The context is not last, so a refusal is not tried again: by then :data:`current` is another request's."""
+    async def on_getlk(self, request: LockRequest) -> Conflict | None:
         assert self.locks is not None
-        file = self._handles[current.fh].file
-        self._pages.returned(file, ctx.pid)
-        with interruptible(ctx.pid, True):
-            answer = await requests.answer(self.locks, inode, ctx)
-        self._pages.goes_on(file, ctx.pid)
-        return answer
+        return await self._beside_pages(request, self.locks.getlk(request))
+
+    async def on_setlk(self, request: LockRequest) -> None:
+        assert self.locks is not None
+        await self._beside_pages(request, self.locks.setlk(request))
+
+    async def _beside_pages(self, request: LockRequest, locking: Answer[T]) -> T:
+        file, thread = self._handles[request.fh].file, request.context.pid
+        self._pages.returned(file, thread)
+        result = await locking
+        self._pages.goes_on(file, thread)
+        return result

@@ -3,14 +3,13 @@
 import errno
 import stat
 from collections.abc import Mapping
-from typing import Final
 
 import pyfuse3
 
 from qunfs.compat.old_names import attributes_of
+from qunfs.fuse_client.binding.attributes import times_set_to_now
 from qunfs.fuse_client.cache_updates import CacheUpdates
-from qunfs.fuse_client.capabilities import owns_by_capability
-from qunfs.fuse_client.credentials import SUPERUSER, CredentialCache
+from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.set_id import SET_ID
 from qunfs.nfs.service import MetadataService
@@ -22,10 +21,6 @@ from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 
 __getattr__ = attributes_of(__name__)
-
-_ATIME_NOW: Final = 1 << 7
-_MTIME_NOW: Final = 1 << 8
-"""Among the flags of a request, which hooks.c puts into its unused st_nlink."""
 
 
 class AttributeWriter:
@@ -65,7 +60,9 @@ class AttributeWriter:
         if handle is not None and fields.update_size:
             credentials = handle.credentials  # ftruncate(2) may do what the open was allowed to
         known = self._known_attributes(inode)
-        owned = known is None or credentials.uid in (SUPERUSER.uid, known.uid) or owns_by_capability(ctx, known)
+        owned = known is None or credentials.uid in (SUPERUSER.uid, known.uid)
+        if known is not None and not owned and fields.update_mode and not fields.update_size:
+            owned = owns_by_capability(ctx, known)
         new = changes_of(attr, fields, None if owned else known)
         if new == sattr3() and fields.update_mode:
             return await self._without_set_id(inode, stat.S_IMODE(attr.st_mode), credentials)
@@ -134,23 +131,24 @@ def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, oth
     A time that is out of range becomes the nearest one in range, as on local file systems.
     """
 
-    def time(wanted: bool, value: int, now: int) -> int | time_how | None:
+    def time(wanted: bool, value: int, is_now: bool) -> int | time_how | None:
         if not wanted:
             return None
-        if others is not None and attr.st_nlink & now:
+        if others is not None and is_now:
             return SET_TO_CLIENT_TIME
         return min(max(value, TIME_MIN), TIME_MAX)
 
     mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
     if others is not None and mode is not None and mode == others.mode & ~(SET_ID & ~mode):
         mode = None
+    atime_is_now, mtime_is_now = times_set_to_now(attr)
     return sattr3(
         mode=mode,
         uid=attr.st_uid if fields.update_uid else None,
         gid=attr.st_gid if fields.update_gid else None,
         size=attr.st_size if fields.update_size else None,
-        atime=time(fields.update_atime, attr.st_atime_ns, _ATIME_NOW),
-        mtime=time(fields.update_mtime, attr.st_mtime_ns, _MTIME_NOW),
+        atime=time(fields.update_atime, attr.st_atime_ns, atime_is_now),
+        mtime=time(fields.update_mtime, attr.st_mtime_ns, mtime_is_now),
     )
 
 

@@ -341,8 +341,6 @@ class Handle:
     """Opened with O_NOATIME."""
     thread: int = 0
     """Who opened it, and most likely waits for the pages of a mapping: their requests name nobody."""
-    caller: int = field(default=0, kw_only=True)
-    """The thread of its last request."""
     appends: bool = False
     """Opened with O_APPEND."""
     can_map: bool = False

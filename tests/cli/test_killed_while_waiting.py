@@ -9,8 +9,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
-from qunfs.fuse_client.binding.interrupts import LOOK_S, is_dying
+from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, is_dying, watch
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.vfs.cheap_lock import may_give_up
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, eventually
 
@@ -31,11 +34,18 @@ os.mkdir(sys.argv[1])
 """
 
 
-@pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OneReplica]:
+seen = pytest.mark.parametrize("one", ["seen"], indirect=True)
+hidden = pytest.mark.parametrize("one", ["hidden"], indirect=True)
+
+
+@pytest.fixture(scope="module", params=["seen", "hidden"])
+def one(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[OneReplica]:
+    """A mount to which /proc shows the programs, or one to which it does not."""
     made = OneReplica(tmp_path_factory.mktemp("one"))
     try:
-        made.start()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(HIDE_CALLERS, "1" * (request.param == "hidden"))
+            made.start()
         yield made
     finally:
         made.close()
@@ -106,6 +116,7 @@ def test_one_that_waits_to_close_a_file_can_be_killed_and_its_write_is_recorded(
     assert path.read_text() == "written"
 
 
+@seen
 def test_a_signal_that_is_handled_does_not_interrupt(stuck: OneReplica) -> None:
     """Programs do not expect EINTR from calls on files."""
     path = stuck.m / "made in the end"
@@ -124,6 +135,34 @@ def test_a_signal_that_is_handled_does_not_interrupt(stuck: OneReplica) -> None:
         stuck.answer()
         assert program.wait(PATIENCE_S) == 0
     assert path.is_dir()
+
+
+@hidden
+def test_a_hidden_program_that_outlives_a_signal_gets_an_error_that_it_does_not_retry(stuck: OneReplica) -> None:
+    command = [sys.executable, "-c", HANDLES_THE_SIGNAL, stuck.m / "perhaps made"]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as program:
+        assert program.stdout.readline() == b"ready\n"
+        eventually(lambda: waits(program))
+        program.send_signal(signal.SIGINT)
+        assert b"Input/output error" in program.communicate(timeout=PATIENCE_S)[1]
+
+
+async def test_a_signal_ends_only_its_own_hidden_request_and_not_at_once(autojump_clock, nursery) -> None:
+    ended = {}
+
+    async def request(thread: int) -> None:
+        with pytest.raises(OSError, match="has a signal"), interruptible(thread, True), may_give_up():
+            await trio.sleep_forever()
+        ended[thread] = trio.current_time()
+
+    nursery.start_soon(watch, lambda _: False)
+    for thread in (-1, -2):
+        nursery.start_soon(request, thread)
+    await trio.sleep(100)
+    interrupted(1, -1)
+    await trio.sleep(100)
+    assert ended.keys() == {-1}
+    assert 100 + SIGNALLED_S <= ended[-1] <= 100 + SIGNALLED_S + LOOK_S
 
 
 def test_a_program_can_be_killed_after_a_handled_signal_has_used_up_the_interrupt(stuck: OneReplica) -> None:

@@ -82,7 +82,6 @@ async def shortened_under(mount, one):
     """A handle of thread 7, which has just got a lock.  The kernel still has the size from before."""
     obj, _, pages = await reader_of(one)
     handle = await one.open(obj)
-    handle.caller = 7
     one.kernel.answered(obj, 3)
     await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
     await one.io.know(handle.file, ALICE)
@@ -109,10 +108,10 @@ async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mou
     await pages.refresh(file)
     one.kernel.invalidate(file.object)
     assert (told, had.news) == ([], news)
-    await pages.read(handle, 0, 1)
+    await pages.read(handle, 0, 1, 7)
     await pages.write_back(file)
     assert told == [drop_pages(file.object)]
-    assert await pages.read(handle, 0, 4096) == b"x"
+    assert await pages.read(handle, 0, 4096, 7) == b"x"
     assert await answer_getattr(one, pages, file, 7)
 
 
@@ -123,8 +122,8 @@ async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(
     await pages.read(await one.open(handle.file.object), 0, 1)
     await pages.write_back(handle.file)
     with pytest.raises(pyfuse3.FUSEError):
-        await pages.read(handle, 0, 4096)
-    assert await pages.read(handle, 0, 4096) == b"x"
+        await pages.read(handle, 0, 4096, 7)
+    assert await pages.read(handle, 0, 4096, 7) == b"x"
 
 
 @pytest.mark.parametrize("cause", ["memory", "reader"])

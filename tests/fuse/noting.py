@@ -12,9 +12,9 @@ import sys
 import pyfuse3
 
 from qunfs.fuse_client import mount
-from qunfs.fuse_client.binding.hooks import current
-from qunfs.fuse_client.binding.requests import END, Conflict
+from qunfs.fuse_client.binding.requests import Conflict
 from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.locks.ranges import END
 from tests.fuse.served import main
 
 
@@ -25,7 +25,7 @@ def note(*what) -> None:
 class Locks:
     owners = ()
 
-    def at_once(self):
+    def at_once(self, request):
         return False
 
     async def getlk(self, request):
@@ -40,13 +40,13 @@ class Locks:
 
 
 class Noting(QunfsOperations):
-    def write(self, fh, off, buf):
-        note("write", bool(current.flags & os.O_APPEND), bool(current.mapped), current.thread)
-        return super().write(fh, off, buf)
+    def on_write(self, request):
+        note("write", bool(request.flags & os.O_APPEND), request.mapped, request.thread)
+        return super().on_write(request)
 
-    def flush(self, fh):
-        note("flush", current.owner, current.thread)
-        return super().flush(fh)
+    def on_flush(self, request):
+        note("flush", request.owner, request.thread)
+        return super().on_flush(request)
 
 
 def noting(*args, **kwargs):

@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.fuse_client.capabilities import Capabilities, Capability, held_by
+from qunfs.compat.old_capabilities import Capabilities
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.fuse_client.callers import Capability, held_by
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
@@ -56,6 +58,15 @@ def capable(user, capability, *command):
     options = [f"--reuid={user}", f"--regid={user}", "--clear-groups"]
     options += [f"--inh-caps=+{capability}", f"--ambient-caps=+{capability}"]
     return subprocess.run(["setpriv", *options, *command], capture_output=True, text=True)
+
+
+@pytest.fixture(params=["seen", "hidden"])
+def m(request, m, monkeypatch):
+    """Callers get the same results whether or not /proc shows them."""
+    if request.param == "seen":
+        return m
+    monkeypatch.setenv(HIDE_CALLERS, "1")
+    return request.getfixturevalue("mount").path
 
 
 @pytest.fixture
@@ -161,6 +172,14 @@ def test_set_id_bits_are_taken_by_who_may(home):
     os.chmod(home / "f", 0o4755)
     assert capable(61002, "fowner", "chmod", "u-s", home / "f").returncode == 0
     assert stat.S_IMODE((home / "f").stat().st_mode) == 0o755
+
+
+def test_a_directory_of_one_of_its_users_can_be_moved_by_the_root_of_a_container(home):
+    for name in ("from", "to", "from/d"):
+        (home / name).mkdir()
+        os.chown(home / name, *[FIRST if "/" in name else USER] * 2)
+    in_container(lambda: os.rename(home / "from/d", home / "to/d"))
+    assert os.listdir(home / "to") == ["d"]
 
 
 def test_a_client_that_may_not_act_for_user_0_does_not():

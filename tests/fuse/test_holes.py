@@ -51,3 +51,14 @@ def test_space_that_an_empty_file_has_reserved_goes_with_it(mount):
     (mount.path / "f").unlink()
     assert mount.unmount() == 0
     assert sum(path.stat().st_blocks for path in mount.contents.rglob("*") if path.is_file()) * 512 < MIB
+
+
+def test_one_copy_may_be_longer_than_32_bits_can_count(m):
+    """From libfuse 3.18 on, the kernel asks for all of it at once."""
+    with open(m / "image", "w+b", 0) as image, open(m / "copy", "wb", 0) as copy:
+        image.write(b"start")
+        image.truncate(5 << 30)
+        done = image.seek(0)
+        while count := os.copy_file_range(image.fileno(), copy.fileno(), 1 << 40):
+            done += count
+    assert done == (m / "copy").stat().st_size == 5 << 30

@@ -16,10 +16,11 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
-from qunfs.fuse_client.binding import hooks, hooks_library
-from qunfs.fuse_client.binding.requests import END
+from qunfs.fuse_client.binding import hooks_library, session
 from qunfs.fuse_client.setattr import changes_of
+from qunfs.locks.ranges import END
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import REPOSITORY, is_mounted, refused
 from tests.fuse.samples import FIELDS
@@ -106,13 +107,13 @@ def test_without_library_and_compiler_the_error_says_what_to_install(tmp_path, m
     monkeypatch.setattr(hooks_library, "SOURCE", tmp_path / "hooks.c")
     monkeypatch.setenv("CC", "/no/compiler")
     with pytest.raises(LocalError, match=r"/no/compiler.*install gcc"):
-        hooks.install(print, locks=False)
+        session.install_hooks(ROOT, locks=False)
 
 
 def test_a_mount_whose_hooks_did_not_take_is_refused(tmp_path):
     skip_without_fuse()
     (tmp_path / "m").mkdir()
-    code = "import pyfuse3, tests.fuse.served as served; pyfuse3.__file__ = 'other'; exit(served.main())"
+    code = "import pyfuse3, tests.fuse.served as s; pyfuse3.__file__ = '/.' + pyfuse3.__file__; exit(s.main())"
     command = [sys.executable, "-c", code, tmp_path / "m", tmp_path / "contents"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=PATIENCE_S)
     assert (done.returncode, done.stdout) == (1, "")

@@ -14,7 +14,8 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client.mount import MountOptions, _device_descriptors, serve
+from qunfs.fuse_client.binding.session import device_descriptors
+from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import is_mounted, refused
@@ -199,7 +200,7 @@ async def test_twice_in_one_process(tmp_path):
             nursery.start_soon(use_and_cancel, nursery.cancel_scope)
             await serve(service, tmp_path / "m", tmp_path / "c", on_ready=ready.set)
         assert not is_mounted(tmp_path / "m")
-        assert not _device_descriptors()
+        assert not device_descriptors()
 
 
 @needs_fuse

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.daemons.mount_options import as_words, parse_options, typed_options
+from qunfs.fuse_client.mount import find_top
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.fuse_client.subtree import confine, find_top
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -66,8 +66,8 @@ async def test_dots_do_not_lead_out(tmp_path):
     below = (await service.mkdir(who, top, b"below")).obj
     with closing(ContentStore(tmp_path)) as store:
         operations = QunfsOperations(service, store, top=top)
-        confine(operations, top)
-        for inode in (ROOT, below):
+        operations.confine(top)
+        for inode in (top, below):
             entry = await operations.lookup(inode, b"..", context)
             assert (entry.st_ino, entry.st_ctime_ns) == (ROOT, (await operations.getattr(top, context)).st_ctime_ns)
 

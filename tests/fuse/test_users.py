@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from qunfs.fuse_client.credentials import CredentialCache
+from qunfs.fuse_client.callers import CredentialCache
 from tests.fuse.conftest import as_user, in_child, refused
 
 ALICE, BOB = 61001, 61002

@@ -2,6 +2,7 @@
 
 The mount is what users have: six replicas as processes, a client of theirs, the default options.
 With QUNFS_POSIX_NFS=DIRECTORY they run once instead, there, and expect what NFS does.
+With QUNFS_HIDE_CALLERS=1 the mounts see no caller in /proc.
 """
 
 import os
@@ -16,6 +17,7 @@ from typing import Final
 
 import pytest
 
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from tests.posix.differences import DIFFERENCES
 from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 from tests.support.programs import done
@@ -88,11 +90,12 @@ def here(place: Path) -> Iterator[Path]:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """What is listed as different must be different."""
+    on_mounts = [each for each in DIFFERENCES if os.environ.get(HIDE_CALLERS) or not each.only_hidden]
     listed = {
         (where, *test): difference
         for where, differences in (
-            (MOUNT, [each for each in DIFFERENCES if not each.only_replicated]),
-            (REPLICATED, DIFFERENCES),
+            (MOUNT, [each for each in on_mounts if not each.only_replicated]),
+            (REPLICATED, on_mounts),
             (NFS, NFS_DIFFERENCES + NFS_UNCERTAIN),
         )
         for difference in differences

@@ -13,6 +13,7 @@ class Difference(NamedTuple):
     tests: tuple[tuple[str, str], ...]
     """(file, test), both without the leading "test_"; "test[case]" names one case of a test."""
     only_replicated: bool = False
+    only_hidden: bool = False
 
 
 DIFFERENCES: Final = (
@@ -47,6 +48,12 @@ DIFFERENCES: Final = (
         "Permission to list a directory is needed for each page of it (at most 256 names), not only at `opendir`.",
         "The replicas check the credentials of each READDIR, as NFS servers do, and know of no open directories.",
         (("readdir", "permission_counts_at_open"),),
+    ),
+    Difference(
+        "A write by a program that `/proc` does not show clears a set-gid bit that lets nobody execute.",
+        "Linux spares it for members of the group, but tells the mount nothing from which membership follows.",
+        (("chmod", "writing_clears_set_gid_that_does_not_execute[carol-2767]"),),
+        only_hidden=True,
     ),
     Difference(
         "Extended attributes of a file that was removed while open are gone: ESTALE.",

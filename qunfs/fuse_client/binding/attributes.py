@@ -1,23 +1,25 @@
-"""Attributes on their way to the kernel."""
+"""Attributes on their way to and from the kernel."""
 
 import ctypes
 import os
 import stat
+from collections import OrderedDict
 from typing import Final
 
 import pyfuse3
 
+from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, ftype3
 
 BLOCK_BYTES: Final = 512
-"""What st_blocks counts in."""
+"""This is the unit of st_blocks."""
 
 PREFERRED_BYTES: Final = 65_536
-"""st_blksize: stdio writes in pieces of this size, and every piece is a request of its own."""
+"""This is st_blksize.  stdio writes in pieces of this size, and every piece is a request of its own."""
 
 _MAJOR_MASK: Final = (1 << 12) - 1
 _MINOR_MASK: Final = (1 << 20) - 1
-"""What FUSE can tell of a device's numbers; RFC 1813 has two words for them."""
+"""FUSE has only these bits for a device's numbers, while RFC 1813 has two words."""
 
 _FORMAT: Final = {
     ftype3.NF3REG: stat.S_IFREG,
@@ -30,12 +32,43 @@ _FORMAT: Final = {
 }
 
 TYPE_OF_FORMAT: Final = {value: key for key, value in _FORMAT.items()}
-"""ftype3 by the S_IFMT bits of a mode."""
+"""This gives the ftype3 for the S_IFMT bits of a mode."""
+
+_ATIME_NOW: Final = 1 << 7
+_MTIME_NOW: Final = 1 << 8
+"""These are flags of a SETATTR, which hooks.c puts into the unused st_nlink."""
+
+
+class Permissions:
+    """Remembers the modes, owners and groups by which the kernel checks callers, until it forgets their objects."""
+
+    def __init__(self) -> None:
+        self.of: Final[dict[int, tuple[int, int, int]]] = {}
+        self.former_owners: Final[OrderedDict[int, frozenset[int]]] = OrderedDict()
+        """The kernel may ignore any answer but that to a SETATTR, so it may still take one of these for the owner."""
+
+    def change(self, obj: int, new: tuple[int, int, int]) -> None:
+        """Note that the kernel is given another mode, owner or group."""
+        _, owner, _ = self.of.get(obj, new)
+        if owner != new[1]:
+            remember(self.former_owners, obj, self.former_owners.get(obj, frozenset()) | {owner})
+        self.of[obj] = new
+
+
+in_kernel: Final = Permissions()
+"""A process has one mount at most."""
+
+
+def times_set_to_now(wanted: pyfuse3.EntryAttributes) -> tuple[bool, bool]:
+    """Return whether a SETATTR asks for the present as the atime and as the mtime.  pyfuse3 shows only a time."""
+    return bool(wanted.st_nlink & _ATIME_NOW), bool(wanted.st_nlink & _MTIME_NOW)
 
 
 def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
-    """fattr3 as the kernel wants it; time-outs in seconds.  The generation stays 0: ids are never used again."""
+    """Return attributes for the kernel, with time-outs in seconds.  The generation stays 0: no id is used twice."""
     kind, mode, nlink, uid, gid, size, used, rdev, _, obj, atime, mtime, ctime, _, _ = attributes
+    if in_kernel.of.get(obj) != (mode, uid, gid):
+        in_kernel.change(obj, (mode, uid, gid))
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj
     entry.attr_timeout = attr_timeout
@@ -56,11 +89,11 @@ def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: flo
 
 
 def unknown_entry(obj: int, kind: ftype3) -> pyfuse3.EntryAttributes:
-    """A directory entry of which only type and an id are known, be it a made-up one: the kernel shows it, no more.
+    """Return a directory entry of which only the type and an id, perhaps a made-up one, are known.
 
-    It must not take it for news of the name, or it would drop what it has there for everybody, and detach what is
-    mounted below.  It does nothing when the entry has no inode.  pyfuse3 sets that and the id that readdir(3) shows as
-    one, so that the former is cleared where it is: at the beginning of the object's own data.
+    The kernel must only list it.  If it believed the entry, it would drop what it has under that name and detach what
+    is mounted below.  It believes no entry whose inode is 0.  pyfuse3 sets the inode and the id that readdir(3) shows
+    together, so the inode is cleared in the object's memory, at the beginning of its own data.
     """
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj

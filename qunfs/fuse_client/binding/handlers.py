@@ -1,15 +1,28 @@
-"""What a system call gets: NFS statuses become errno values, and nothing else escapes a handler."""
+"""The way of a request from pyfuse3 to a handler, and of its result or error back.
 
+``hooks.c`` writes into :data:`current` what pyfuse3 would drop.  That holds only until the handler first waits, so
+:class:`Handlers` copies it into a typed request at once, and nothing outside this folder reads it.
+"""
+
+import ctypes
 import errno
+import fcntl
 import functools
 import logging
+import os
+import struct
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 
 import pyfuse3
+import trio
 
-from qunfs.fuse_client.binding.interrupts import interruptible
+from qunfs.fuse_client.binding.interrupts import any_signal_sets, interruptible
+from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
+from qunfs.locks.ranges import END
 from qunfs.nfs.types import nfsstat3
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import (
     BytesLost,
     JournalUnwritable,
@@ -25,6 +38,15 @@ log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Answer: TypeAlias = Coroutine[Any, Any, T]
+
+_GETLK, _SETLK, _FLOCK, _FALLOCATE, _LSEEK, _COPY_FILE_RANGE = range(1, 7)
+"""These are the requests for which pyfuse3 has no handler, as ``enum kind`` of hooks.c numbers them."""
+
+_OF_FLOCK: Final = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}
+_FUSE_LK_OUT: Final = struct.Struct("=QQII")
+"""The kernel wants a lock as its first byte, last byte, type and pid."""
+_FUSE_LSEEK_OUT: Final = struct.Struct("=q")
 
 _ERRNO_OF: Final = {
     nfsstat3.NFS3ERR_PERM: errno.EPERM,
@@ -60,50 +82,34 @@ FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
 
 
 def errno_of(status: nfsstat3) -> int:
-    """The errno that stands for an NFS status."""
+    """Return the errno that stands for an NFS status."""
     return _ERRNO_OF.get(status, errno.EIO)
 
 
-def handler(body: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Let a FUSE request handler raise nothing but FUSEError, since anything else ends the mount.
+def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
+    """Let a request handler raise nothing but FUSEError, since anything else ends the mount.
 
-    A request whose last argument says who made it ends with EINTR when that thread is killed meanwhile, and is made
-    again when it was refused to somebody who has other groups by now, or a capability.
+    The request is given up if its program is killed while it waits.
     """
 
     @functools.wraps(body)
     async def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
+        context = args[-1] if args else None
         try:
-            if args and isinstance(args[-1], pyfuse3.RequestContext):
-                with interruptible(args[-1].pid, True):
-                    try:
-                        return await body(*args, **kwargs)
-                    except StatusError as error:
-                        if error.status not in FORBIDDEN:
-                            raise
-                        refused = error
-                    return await _again(cast(Any, body), args, refused)
-            return await body(*args, **kwargs)
+            if isinstance(context, pyfuse3.RequestContext):
+                waiting = interruptible(context.pid or current.waiter, True)
+            else:
+                waiting = interruptible(current.waiter)
+            with waiting:
+                return await body(*args, **kwargs)
         except Exception as error:
             raise fuse_error(body.__name__, error) from None
 
     return guarded
 
 
-async def _again(body: Callable[..., Coroutine[Any, Any, T]], args: Any, refused: StatusError) -> T:
-    """Make a request again in whose name it may succeed, if there is one."""
-    operations, *arguments, context = args
-    other = await operations.other_context(body.__name__, arguments, context, refused.status)
-    if other is None:
-        raise refused
-    try:
-        return await body(operations, *arguments, other)
-    except OperationRefused:  # cluster.toml does not let this client act for user 0, who was worth a try
-        raise refused from None
-
-
 def prompt_handler(body: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """The same for a body that never waits: a coroutine less for each request."""
+    """Do what :func:`handler` does for a body that never waits, with one coroutine less."""
 
     @functools.wraps(body)
     async def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -116,14 +122,14 @@ def prompt_handler(body: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
 
 
 def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
-    """What to raise for an exception that is being handled."""
+    """Return what the handler ``name`` raises for the exception that it is handling."""
     if isinstance(error, pyfuse3.FUSEError):
         return error
     if isinstance(error, StatusError):
         return pyfuse3.FUSEError(errno_of(error.status))
     if isinstance(error, OperationGivenUp) and not isinstance(error, OutcomeUnknown):  # after EINTR programs try again
         return pyfuse3.FUSEError(errno.EINTR)
-    request = name.lstrip("_")  # a handler's inner part is named like the handler
+    request = name.lstrip("_").removeprefix("on_")  # only for the log
     if isinstance(error, WrongClock):
         log.warning("%s: %s", request, error)
         return pyfuse3.FUSEError(errno.ETIME)
@@ -138,3 +144,152 @@ def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
         return pyfuse3.FUSEError(error.errno or errno.EIO)
     log.exception("%s failed", request)  # a bug, here or below, may cost one system call but not the mount
     return pyfuse3.FUSEError(errno.EIO)
+
+
+class Current(ctypes.Structure):
+    """This is ``struct current`` of hooks.c, field by field."""
+
+    serial: int
+    waiter: int
+    """This is the thread that waits.  If the kernel names none, it is the negative of the serial number."""
+    thread: int
+    uid: int
+    gid: int
+    flags: int
+    """Depending on the request, these are flags, a mode, a whence or a type of lock."""
+    mapped: int
+    owner: int
+
+    kind: int
+    fh: int
+    offset: int
+    length: int
+    pid: int
+    waits: int
+    source_fh: int
+    source_offset: int
+
+    locks: int
+    hides_callers: int
+    armed: int
+    """Whether the next session is to be hooked."""
+    top: int
+
+
+Current._fields_ = [(name, ctypes.c_int64 if name == "waiter" else ctypes.c_uint64) for name in Current.__annotations__]
+current: Final = Current()
+
+
+class Handlers(pyfuse3.Operations, ABC):
+    """Adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
+
+    @abstractmethod
+    def on_read(self, request: Read) -> Answer[bytes]:
+        """Return the bytes.  Fewer than were asked for mean the end of the file."""
+
+    @abstractmethod
+    def on_write(self, request: Write) -> Answer[int]:
+        """Return how many bytes were written."""
+
+    @abstractmethod
+    def on_copy(self, request: Copy) -> Answer[int]:
+        """Return how many bytes were copied."""
+
+    @abstractmethod
+    def on_allocate(self, request: Allocate) -> Answer[None]:
+        """Reserve or clear a range."""
+
+    @abstractmethod
+    def on_seek(self, request: Seek) -> Answer[int]:
+        """Return where the next hole or the next data begins."""
+
+    @abstractmethod
+    def on_flush(self, request: Flush) -> Answer[None]:
+        """Finish a close(2)."""
+
+    @abstractmethod
+    def on_getlk(self, request: LockRequest) -> Answer[Conflict | None]:
+        """Return what is in the way of a lock."""
+
+    @abstractmethod
+    def on_setlk(self, request: LockRequest) -> Answer[None]:
+        """Take or give up a lock."""
+
+    @abstractmethod
+    def locks_at_once(self, request: LockRequest) -> bool:
+        """Do what :meth:`on_setlk` would if that needs no wait, and return whether it is done."""
+
+    @abstractmethod
+    def on_getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[bytes]:
+        """Return the value of an extended attribute."""
+
+    @abstractmethod
+    def on_setxattr(
+        self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext
+    ) -> Answer[None]:
+        """Set an extended attribute.  The flags are XATTR_CREATE, XATTR_REPLACE or 0."""
+
+    # --- what pyfuse3 calls -------------------------------------------------------------------------------------------
+
+    def read(self, fh: int, off: int, size: int) -> Answer[bytes]:
+        return self.on_read(Read(fh, current.thread, off, size))
+
+    def write(self, fh: int, off: int, buf: bytes) -> Answer[int]:
+        now = current
+        if not buf and now.kind == _COPY_FILE_RANGE:
+            return self.on_copy(
+                Copy(fh, now.thread, now.uid, now.gid, off, now.source_fh, now.source_offset, now.length)
+            )
+        return self.on_write(Write(fh, now.thread, now.uid, now.gid, off, buf, now.flags, now.mapped != 0))
+
+    def flush(self, fh: int) -> Answer[None]:
+        return self.on_flush(Flush(fh, current.thread, current.owner))
+
+    def setxattr(self, inode: int, name: bytes, value: bytes, ctx: pyfuse3.RequestContext) -> Answer[None]:
+        return self.on_setxattr(inode, name, value, current.flags, ctx)
+
+    def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[bytes]:
+        """No program can ask for the empty name.  hooks.c disguises other requests so, and the value answers them."""
+        if name:
+            return self.on_getxattr(inode, name, ctx)
+        return self._lock(inode, ctx) if current.kind <= _FLOCK else self._range()
+
+    async def _range(self) -> bytes:
+        now = current
+        if now.kind == _LSEEK:
+            return _FUSE_LSEEK_OUT.pack(await self.on_seek(Seek(now.fh, now.offset, now.flags == os.SEEK_HOLE)))
+        await self.on_allocate(Allocate(now.fh, now.thread, now.uid, now.gid, now.offset, now.length, now.flags))
+        return b""
+
+    async def _lock(self, inode: int, ctx: pyfuse3.RequestContext) -> bytes:
+        now, is_flock = current, current.kind == _FLOCK
+        if is_flock:
+            pid, kind, waits = ctx.pid, _OF_FLOCK[now.flags & ~fcntl.LOCK_NB], not now.flags & fcntl.LOCK_NB
+        else:
+            pid, kind, waits = now.pid, now.flags, now.waits != 0
+        start, length = now.offset, now.length
+        end = start + length if length else END
+        request = LockRequest(inode, now.fh, now.owner, pid, kind, start, end, is_flock, waits, ctx, trio.Event())
+        try:
+            if now.kind == _SETLK and self.locks_at_once(request):
+                return b""
+            with interruptible(now.waiter, True), any_signal_sets(now.serial, request.interrupted):
+                if now.kind != _GETLK:
+                    await self.on_setlk(request)
+                    return b""
+                conflict = await self.on_getlk(request) or Conflict(fcntl.F_UNLCK, 0, END, 0)
+                return _FUSE_LK_OUT.pack(conflict.start, conflict.end - 1, conflict.kind, conflict.pid)
+        except Exception as error:
+            raise fuse_error("lock", error) from None
+
+    def confine(self, top: int) -> None:
+        """Keep ``..`` from leading above ``top``.  The kernel asks for dots only to open a file by its handle."""
+        lookup: Callable[..., Answer[pyfuse3.EntryAttributes]] = self.lookup
+
+        async def lookup_within(parent: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+            entry = await lookup(parent, b"." if parent == top and name == b".." else name, ctx)
+            if entry.st_ino == top:
+                entry.st_ino = ROOT
+            return entry
+
+        self.lookup = lookup_within  # type: ignore[method-assign, assignment]

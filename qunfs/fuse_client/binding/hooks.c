@@ -1,8 +1,9 @@
-/* Stands between libfuse and pyfuse3, and notes what pyfuse3 does not pass on.  It has no logic: see hooks.py. */
+/* Stands between libfuse and pyfuse3, and notes what pyfuse3 does not pass on.  handlers.py reads the notes. */
 
 #define _GNU_SOURCE
 #define _FILE_OFFSET_BITS 64
 #define FUSE_USE_VERSION 35
+#include <dlfcn.h>
 #include <fuse_lowlevel.h>
 #include <link.h>
 #include <string.h>
@@ -12,31 +13,43 @@
 enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
 
 static struct current {
-    uint64_t serial, thread, uid, gid, flags, mapped, owner;
-    uint64_t kind, fh, offset, length, pid, waits, target_fh, target_offset;
-    uint64_t locks, armed;
+    uint64_t serial, waiter, thread, uid, gid, flags, mapped, owner;
+    uint64_t kind, fh, offset, length, pid, waits, source_fh, source_offset;
+    uint64_t locks, hides_callers, armed, top;
 } *current;
 
-static void (*interrupted)(uint64_t serial, uint64_t thread);
+static void (*interrupted)(int64_t serial, int64_t waiter);
 static struct fuse_lowlevel_ops pyfuse3;
 
 typedef struct fuse_file_info *info;
 
+/* The kernel calls the top of every mount inode 1, also with -o subdir. */
+#define OBJECT(ino) ((ino) == FUSE_ROOT_ID ? current->top : (ino))
+
+static int64_t waiter_of(fuse_req_t req, int64_t serial)
+{
+    return fuse_req_ctx(req)->pid ? fuse_req_ctx(req)->pid : -serial;
+}
+
 static void on_interrupt(fuse_req_t req, void *serial)
 {
-    interrupted((uintptr_t)serial, fuse_req_ctx(req)->pid);
+    interrupted((uintptr_t)serial, waiter_of(req, (uintptr_t)serial));
 }
 
 static void note(fuse_req_t req)
 {
+    struct fuse_ctx *caller = (struct fuse_ctx *)fuse_req_ctx(req);
+    if (current->hides_callers)
+        caller->pid = 0;
     current->serial = (uintptr_t)(current->serial + 1);
-    current->thread = fuse_req_ctx(req)->pid;
-    current->uid = fuse_req_ctx(req)->uid;
-    current->gid = fuse_req_ctx(req)->gid;
+    current->waiter = waiter_of(req, current->serial);
+    current->thread = caller->pid;
+    current->uid = caller->uid;
+    current->gid = caller->gid;
     fuse_req_interrupt_func(req, on_interrupt, (void *)(uintptr_t)current->serial);
 }
 
-/* --- requests that pyfuse3 has a handler for ----------------------------------------------------------------------- */
+/* --- requests that pyfuse3 has a handler for ---------------------------------------------------------------------- */
 
 #define LIST(...) __VA_ARGS__
 #define KNOWN(X) \
@@ -47,15 +60,17 @@ static void note(fuse_req_t req)
     X(mkdir, (const char *name, mode_t mode), (name, mode), ) \
     X(unlink, (const char *name), (name), ) \
     X(rmdir, (const char *name), (name), ) \
-    X(rename, (const char *name, fuse_ino_t to, const char *as, unsigned flags), (name, to, as, flags), ) \
-    X(link, (fuse_ino_t to, const char *as), (to, as), ) \
+    X(rename, (const char *name, fuse_ino_t to, const char *as, unsigned flags), (name, OBJECT(to), as, flags), ) \
+    X(link, (fuse_ino_t to, const char *as), (OBJECT(to), as), ) \
     X(create, (const char *name, mode_t mode, info fi), (name, mode, fi), ) \
     X(open, (info fi), (fi), ) \
     X(read, (size_t size, off_t offset, info fi), (size, offset, fi), ) \
     X(write_buf, (struct fuse_bufvec *data, off_t offset, info fi), (data, offset, fi), \
-      current->flags = fi->flags; current->mapped = fi->writepage) \
+      current->kind = 0; current->flags = fi->flags; current->mapped = fi->writepage) \
     X(flush, (info fi), (fi), current->owner = fi->lock_owner) \
+    X(release, (info fi), (fi), ) \
     X(fsync, (int datasync, info fi), (datasync, fi), ) \
+    X(opendir, (info fi), (fi), ) \
     X(readdirplus, (size_t size, off_t offset, info fi), (size, offset, fi), ) \
     X(fsyncdir, (int datasync, info fi), (datasync, fi), ) \
     X(getxattr, (const char *name, size_t size), (name, size), ) \
@@ -70,14 +85,16 @@ static void note(fuse_req_t req)
     { \
         note(req); \
         more; \
-        pyfuse3.name(req, ino, LIST arguments); \
+        pyfuse3.name(req, OBJECT(ino), LIST arguments); \
     }
 KNOWN(DEFINE)
 
-/* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own. */
+/* The kernel may refuse an open with O_TRUNC after its OPEN, so it is to truncate by a SETATTR of its own.
+ * It is to send the parts of a call with O_DIRECT one after the other.  Otherwise it would not interrupt them, and
+ * would send more of an append behind a part that was refused. */
 static void on_init(void *data, struct fuse_conn_info *connection)
 {
-    connection->want &= ~FUSE_CAP_ATOMIC_O_TRUNC;
+    connection->want &= ~(FUSE_CAP_ATOMIC_O_TRUNC | FUSE_CAP_ASYNC_DIO);
     pyfuse3.init(data, connection);
 }
 
@@ -90,10 +107,10 @@ static void on_readlink(fuse_req_t req, fuse_ino_t ino)
 static void on_symlink(fuse_req_t req, const char *target, fuse_ino_t ino, const char *name)
 {
     note(req);
-    pyfuse3.symlink(req, target, ino, name);
+    pyfuse3.symlink(req, target, OBJECT(ino), name);
 }
 
-/* --- the others: each becomes a GETXATTR of the empty name, whose value is the body of the answer ------------------- */
+/* --- the others: most become a GETXATTR of the empty name, whose value is the body of the answer ---------------- */
 
 #define ANSWER_BYTES_MAX 64
 
@@ -110,14 +127,14 @@ static void pass_on(fuse_req_t req, fuse_ino_t ino, info fi, enum kind kind, int
 
 static void on_getlk(fuse_req_t req, fuse_ino_t ino, info fi, struct flock *lock)
 {
-    current->pid = lock->l_pid;
+    current->pid = current->hides_callers ? 0 : lock->l_pid;
     current->waits = 0;
     pass_on(req, ino, fi, GETLK, lock->l_type, lock->l_start, lock->l_len);
 }
 
 static void on_setlk(fuse_req_t req, fuse_ino_t ino, info fi, struct flock *lock, int waits)
 {
-    current->pid = lock->l_pid;
+    current->pid = current->hides_callers ? 0 : lock->l_pid;
     current->waits = waits;
     pass_on(req, ino, fi, SETLK, lock->l_type, lock->l_start, lock->l_len);
 }
@@ -137,22 +154,33 @@ static void on_lseek(fuse_req_t req, fuse_ino_t ino, off_t offset, int whence, i
     pass_on(req, ino, fi, LSEEK, whence, offset, 0);
 }
 
-static void on_copy_file_range(fuse_req_t req, fuse_ino_t ino, off_t offset, info fi, fuse_ino_t target,
-                               off_t target_offset, info target_fi, size_t length, int flags)
+/* A copy becomes an empty WRITE, because libfuse alone knows whether the kernel wants a count of 32 or 64 bits. */
+static void on_copy_file_range(fuse_req_t req, fuse_ino_t source, off_t source_offset, info source_fi, fuse_ino_t ino,
+                               off_t offset, info fi, size_t length, int flags)
 {
-    (void)target;
-    current->target_fh = target_fi->fh;
-    current->target_offset = target_offset;
-    pass_on(req, ino, fi, COPY_FILE_RANGE, flags, offset, length);
+    (void)source, (void)flags;
+    note(req);
+    current->kind = COPY_FILE_RANGE;
+    current->source_fh = source_fi->fh;
+    current->source_offset = source_offset;
+    current->length = length;
+    pyfuse3.write(req, ino, "", 0, offset, fi);
 }
 
-/* --- getting between the two --------------------------------------------------------------------------------------- */
+/* --- getting between the two -------------------------------------------------------------------------------------- */
 
-static struct fuse_session *new_session(struct fuse_args *args, const struct fuse_lowlevel_ops *theirs, size_t size,
-                                        void *data)
+/* This library is not linked with libfuse.  It calls the one that pyfuse3 has loaded, whatever its release. */
+static struct fuse_session *(*plain_new)(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *);
+static struct fuse_session *(*versioned_new)(struct fuse_args *, const struct fuse_lowlevel_ops *, size_t, void *,
+                                             void *);
+
+/* pyfuse3 calls this one since libfuse 3.17, and the next one before. */
+static struct fuse_session *new_versioned_session(struct fuse_args *args, const struct fuse_lowlevel_ops *theirs,
+                                                  size_t size, void *version, void *data)
 {
     struct fuse_lowlevel_ops ours = {0};
-    memcpy(&ours, theirs, size < sizeof ours ? size : sizeof ours);
+    size = size < sizeof ours ? size : sizeof ours;
+    memcpy(&ours, theirs, size);
     if (current->armed) {
         current->armed = 0;
         pyfuse3 = ours;
@@ -163,15 +191,13 @@ static struct fuse_session *new_session(struct fuse_args *args, const struct fus
             SET(getlk) SET(setlk) SET(flock)
         }
     }
-    return fuse_session_new(args, &ours, sizeof ours, data);
+    return version ? versioned_new(args, &ours, size, version, data) : plain_new(args, &ours, size, data);
 }
 
-/* What the macro fuse_session_new calls since libfuse 3.17. */
-static struct fuse_session *new_versioned_session(struct fuse_args *args, const struct fuse_lowlevel_ops *theirs,
-                                                  size_t size, void *version, void *data)
+static struct fuse_session *new_session(struct fuse_args *args, const struct fuse_lowlevel_ops *theirs, size_t size,
+                                        void *data)
 {
-    (void)version;
-    return new_session(args, theirs, size, data);
+    return new_versioned_session(args, theirs, size, NULL, data);
 }
 
 #if __SIZEOF_POINTER__ == 8
@@ -180,7 +206,7 @@ static struct fuse_session *new_versioned_session(struct fuse_args *args, const 
 #define SYMBOL_OF ELF32_R_SYM
 #endif
 
-/* Has one loaded library call the two above in place of libfuse's, by changing its table of imported addresses. */
+/* This makes a library call the two above in place of libfuse's, by changing its table of imported addresses. */
 static int redirect(struct dl_phdr_info *library, size_t size, void *path)
 {
     uintptr_t base = library->dlpi_addr, page = sysconf(_SC_PAGESIZE), sealed = 0, sealed_end = 0, tags[DT_NUM] = {0};
@@ -219,8 +245,10 @@ static int redirect(struct dl_phdr_info *library, size_t size, void *path)
     return 1;
 }
 
-void qunfs_hook(char *path_of_pyfuse3, struct current *notes, void (*tell)(uint64_t, uint64_t))
+void qunfs_hook(char *path_of_pyfuse3, struct current *notes, void (*tell)(int64_t, int64_t))
 {
+    plain_new = dlsym(RTLD_DEFAULT, "fuse_session_new");
+    versioned_new = dlsym(RTLD_DEFAULT, "fuse_session_new_versioned");
     current = notes;
     interrupted = tell;
     dl_iterate_phdr(redirect, path_of_pyfuse3);

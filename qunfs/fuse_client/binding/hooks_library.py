@@ -16,19 +16,19 @@ SOURCE: Final = Path(__file__).with_name("hooks.c")
 
 
 def file_name() -> str:
-    """What the library of the present source is called."""
+    """Return the name of the library that the present source gives."""
     return f"hooks-{blake2b(SOURCE.read_bytes(), digest_size=8).hexdigest()}-{os.uname().machine}.so"
 
 
 def build(folder: Path) -> Path:
-    """The library in a folder, compiled unless it is there.  Raises OSError."""
+    """Return the library in a folder, and compile it first unless it is there.  Raises OSError."""
     library = folder / file_name()
     if not library.exists():
-        libfuse = shlex.split(_run("pkg-config", "--cflags", "--libs", "fuse3"))
+        headers = shlex.split(_run("pkg-config", "--cflags", "fuse3"))
         compiler = shlex.split(os.environ.get("CC") or "gcc")
         with TemporaryDirectory(prefix="hooks-", dir=folder) as scratch:  # several mounts may start at once
             made = Path(scratch) / library.name
-            _run(*compiler, "-shared", "-fPIC", "-O2", "-o", str(made), str(SOURCE), *libfuse)
+            _run(*compiler, "-shared", "-fPIC", "-O2", "-o", str(made), str(SOURCE), *headers, "-ldl")
             made.chmod(0o755)
             made.replace(library)
     return library

@@ -1,9 +1,11 @@
-"""Requests that stop waiting: with EINTR when their program is killed, on a soft mount with EIO when time is up.
+"""Requests that stop waiting: with EINTR when their program is killed, and with EIO when their time is up.
 
-As with NFS, only what ends a program counts: programs do not expect that other signals interrupt calls on files.  The
-kernel interrupts a request once, at the first signal, and does not say which it is.  So from then on the thread is
-looked at in /proc.  Reads, writes and flushes are looked at in any case: the kernel interrupts none that it makes in
-the background, and may not interrupt those of a program that is ending.
+Only a signal that ends a program counts, as with NFS, since programs expect no other to interrupt a call on a file.
+The kernel interrupts a request once, at the first signal, and does not say which it is.  /proc does.  If that does not
+show the thread, any signal starts a time limit, so a program that lives on gets its result or EIO.
+
+The kernel does not interrupt what it requests in the background, such as a mapping's writes.  For such kinds of request
+the mount looks into /proc without being told.
 """
 
 import errno
@@ -21,17 +23,19 @@ from typing import Final
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.binding.hooks import current
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.5
-"""How often to look at those that wait; only who still waits at a second look is looked at in /proc."""
+"""How often the waiting requests are looked at.  /proc is read only for those that still wait at a second look."""
+
+SIGNALLED_S: Final = 3.0
+"""How long a request waits on after a signal that /proc does not show.  The recall of a lease takes less."""
 
 NO_THREAD: Final = 0
-"""Of a request that no program waits for."""
+"""This stands for the thread of a request that no program waits for."""
 
 _PROC: Final = Path("/proc")
 
@@ -63,26 +67,25 @@ _GONE: Final = (b"Z", b"X")
 """States of threads that nobody has waited for yet."""
 
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
-"""Those under way that are interruptible, by the task that handles each."""
+"""The requests under way, by the task that handles each."""
 
-_signalled: Final[OrderedDict[int, None]] = OrderedDict()
-"""Threads of which a request has been interrupted."""
+_signalled: Final[OrderedDict[int, float]] = OrderedDict()
+"""When the kernel has last interrupted a request of each thread."""
 
 _listening: Final[dict[int, trio.Event]] = {}
-"""By the serial numbers of their requests."""
+"""The events that a signal sets, by the serial numbers of their requests."""
 
 
 def interrupted(serial: int, thread: int) -> None:
-    """The kernel says that the thread of a request has a signal."""
-    remember(_signalled, thread, None)
+    """Note that the thread of a request has a signal."""
+    remember(_signalled, thread, trio.current_time())
     if serial in _listening:
         _listening[serial].set()
 
 
 @contextmanager
-def any_signal_sets(event: trio.Event) -> Iterator[None]:
-    """For the current request, if programs expect that any signal ends its wait."""
-    serial = current.serial
+def any_signal_sets(serial: int, event: trio.Event) -> Iterator[None]:
+    """Have any signal to the thread of a request set an event.  Programs expect that to end a wait for a lock."""
     _listening[serial] = event
     try:
         yield
@@ -91,25 +94,28 @@ def any_signal_sets(event: trio.Event) -> Iterator[None]:
 
 
 def requester() -> int:
-    """The thread that the current task works for; 0 if the kernel has named none."""
+    """Return the thread that the current task works for.  A negative number stands for one that has no name here."""
     request = _requests.get(trio.lowlevel.current_task())
-    return 0 if request is None else request.thread
+    return NO_THREAD if request is None else request.thread
 
 
 class interruptible:
-    """For ``with``: what this task does now is for a thread, and may be given up when that is killed or time is up."""
+    """In this context a task works for a thread, and its waits are given up when that is killed or time is up."""
 
-    __slots__ = ("_outer", "_task", "is_overdue", "kernel_tells", "thread")
+    __slots__ = ("_outer", "_task", "kernel_tells", "overdue", "thread")
 
     def __init__(self, thread: int, kernel_tells: bool = False) -> None:
-        """``kernel_tells``: whether the kernel is sure to interrupt the request at a signal."""
+        """``kernel_tells`` says whether the kernel is sure to interrupt the request at a signal."""
         self.thread = thread
         self.kernel_tells = kernel_tells
-        self.is_overdue = False
+        self.overdue = ""
+        """Which time limit has run out, if any has."""
         self._task = trio.lowlevel.current_task()
 
     def __enter__(self) -> None:
-        self._outer = _requests.get(self._task)
+        self._outer = outer = _requests.get(self._task)
+        if outer is not None and self.thread <= NO_THREAD:
+            self.thread = outer.thread
         _requests[self._task] = self
 
     def __exit__(
@@ -119,12 +125,12 @@ class interruptible:
             del _requests[self._task]
         else:
             _requests[self._task] = self._outer
-        if self.is_overdue and isinstance(error, OperationGivenUp):  # after EINTR programs would try again
-            raise OSError(errno.EIO, "no answer from the servers in time (-o soft)") from error
+        if self.overdue and isinstance(error, OperationGivenUp):  # after EINTR programs would do it a second time
+            raise OSError(errno.EIO, f"no answer from the servers in time ({self.overdue})") from error
 
 
 def is_dying(thread: int, proc: Path = _PROC) -> bool:
-    """Whether a thread is being ended by a signal; False for one that cannot be seen, as in another pid namespace."""
+    """Return whether /proc shows that a signal is ending a thread."""
     try:
         status = (proc / str(thread) / "status").read_bytes()
         stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
@@ -144,9 +150,9 @@ def is_dying(thread: int, proc: Path = _PROC) -> bool:
 
 
 def _shows_exit_code(thread: int, proc: Path) -> bool:
-    """Whether /proc tells this process how that one ends: without the right to trace it, it says 0 of all.
+    """Return whether /proc tells how a thread ends.  Without the right to trace the thread, its exit code reads 0.
 
-    Then whoever ends counts as killed.  A program that ends by itself does not hear either what becomes of its files.
+    Then every thread that ends counts as killed.  That costs nothing: it would not hear what becomes of its files.
     """
     try:
         os.readlink(proc / str(thread) / "exe")
@@ -158,24 +164,30 @@ def _shows_exit_code(thread: int, proc: Path) -> bool:
 
 
 def _signal_lines(status: bytes) -> list[tuple[bytes, bytes]]:
-    """Masks by their names.  Lines end with a newline and nothing else: a program's name may have all the others."""
+    """Return the masks with their names.  Only a newline ends a line: a program's name may have any other byte."""
     lines = [line.partition(b":") for line in status.split(b"\n")]
     return [(name, value) for name, _, value in lines if name.startswith((b"Sig", b"ShdPnd")) and name != b"SigQ"]
 
 
 async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
-    """Give up requests whose thread is being killed, or that have waited ``patience`` seconds; until cancelled."""
-    first_seen: dict[interruptible, float] = {}
+    """Until cancelled, give up requests whose thread is being killed or that have waited ``patience`` seconds."""
+    seen: dict[interruptible, tuple[float, float]] = {}  # each request began between these two times
+    now = trio.current_time()
     while True:
         await trio.sleep(min(LOOK_S, patience / 4))
-        now = trio.current_time()
+        last, now = now, trio.current_time()
         for task, request in _requests.items():
-            if request not in first_seen:
+            if request not in seen:
                 continue
-            request.is_overdue = now - first_seen[request] >= patience
-            may_be_dying = request.thread in _signalled or not request.kernel_tells
-            if request.is_overdue or (may_be_dying and is_dying(request.thread)):
+            earliest, latest = seen[request]
+            thread, signalled = request.thread, _signalled.get(request.thread, -math.inf)
+            if now - latest >= patience:
+                request.overdue = "-o soft"
+            elif earliest <= signalled <= now - SIGNALLED_S and not os.access(f"{_PROC}/{thread}/status", os.R_OK):
+                request.overdue = "its program has a signal, and /proc does not show whether that ends it"
+            may_be_dying = thread > NO_THREAD and (thread in _signalled or not request.kernel_tells)
+            if request.overdue or (may_be_dying and is_dying(thread)):
                 was_waiting = give_up(task) or cheap_lock.give_up(task)
-                if was_waiting and not request.is_overdue:
-                    log.info("a request of thread %d is given up: a signal ends it", request.thread)
-        first_seen = {request: first_seen.get(request, now) for request in _requests.values()}
+                if was_waiting and not request.overdue:
+                    log.info("a request of thread %d is given up: a signal ends it", thread)
+        seen = {request: seen.get(request, (last, now)) for request in _requests.values()}

@@ -7,7 +7,6 @@ nor would those requests.  Therefore another process does the waiting (notifier.
 import fcntl
 import logging
 import os
-import re
 import socket
 import struct
 import subprocess
@@ -18,7 +17,7 @@ from typing import Final
 
 import trio
 
-from qunfs.fuse_client.binding import notifier
+from qunfs.fuse_client.binding import KERNEL_RELEASE, notifier
 from qunfs.host.fuse_checks import DEVICE
 
 log = logging.getLogger(__name__)
@@ -31,27 +30,27 @@ _END_S: Final = 1.0
 
 
 def drop_pages(inode: int) -> bytes:
-    """And the attributes.  Dirty pages are written first."""
+    """Return the notification that drops a file's pages and attributes.  The kernel writes dirty pages first."""
     return _notification(_INVAL_INODE, struct.pack("=Qqq", inode, 0, 0))
 
 
 def drop_name(directory: int, name: bytes) -> bytes:
-    """It waits for the directory's lock."""
+    """Return the notification that drops a name.  The kernel waits for the directory's lock to do so."""
     return _notification(_INVAL_ENTRY, struct.pack("=QI4x", directory, len(name)) + name + b"\0")
 
 
 def expire_name(directory: int, name: bytes) -> bytes:
-    """The kernel looks it up before the next use, and detaches nothing if it holds.  Needs :func:`can_expire`."""
+    """Return the notification after which a name is looked up again.  If it still holds, nothing is detached."""
     return _notification(_INVAL_ENTRY, struct.pack("=QII", directory, len(name), _EXPIRE_ONLY) + name + b"\0")
 
 
 def can_expire() -> bool:
-    """Older kernels take that for :func:`drop_name`."""
-    return [int(number) for number in re.findall(r"\d+", os.uname().release)[:2]] >= [6, 2]
+    """Return whether the kernel knows :func:`expire_name`.  Older ones take it for :func:`drop_name`."""
+    return KERNEL_RELEASE >= (6, 2)
 
 
 def store(inode: int, offset: int, data: bytes) -> bytes:
-    """It raises the size if need be."""
+    """Return the notification that puts bytes into the kernel's pages, and raises its size if need be."""
     return _notification(_STORE, struct.pack("=QQI4x", inode, offset, len(data)) + data)
 
 
@@ -60,7 +59,7 @@ def _notification(kind: int, body: bytes) -> bytes:
 
 
 class Notifications:
-    """Unless it is connected there is no kernel to tell."""
+    """Sends notifications to the kernel.  While no mount is connected, they go nowhere."""
 
     def __init__(self) -> None:
         self._device: int | None = None
@@ -77,7 +76,7 @@ class Notifications:
             self._end_notifier()
 
     async def send(self, *notifications: bytes) -> None:
-        """Return when the kernel has done them, in this order.  If this is cancelled, it still does."""
+        """Return when the kernel has done them, in this order.  It does them even if this is cancelled."""
         message = b"".join(notifications)
         try:
             if self._device is not None:
@@ -90,7 +89,7 @@ class Notifications:
                 await trio.to_thread.run_sync(_write_and_close, os.dup(self._device), message, abandon_on_cancel=True)
 
     def send_soon(self, *notifications: bytes) -> None:
-        """Without waiting."""
+        """Send notifications without waiting for them."""
 
         async def send() -> None:
             with suppress(OSError, RuntimeError):  # no descriptor or thread is left
@@ -123,7 +122,7 @@ to_kernel: Final = Notifications()
 
 
 def _start_notifier(device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
-    """Whoever kills a mount by its name or its process group must not hit this as well, so it shares neither."""
+    """Start it under another name and in another process group, so that whoever kills the mount spares it."""
     with open(DEVICE, "r+b", buffering=0) as clone, open(notifier.__file__, "rb") as program:
         fcntl.ioctl(clone, _FUSE_DEV_IOC_CLONE, struct.pack("=I", device))
         channel, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)

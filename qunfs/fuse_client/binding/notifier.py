@@ -16,14 +16,14 @@ from contextlib import suppress
 from typing import Final
 
 OUT_HEADER: Final = struct.Struct("=IiQ")
-"""Length; error or kind of notification; the request that is answered, or 0."""
+"""A header has the length, an error or the kind of notification, and the request that it answers or 0."""
 _IN_HEADER: Final = struct.Struct("=8xQ")
 _MESSAGE_BYTES_MAX: Final = 8192
 _REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
 
 
 def write_all(device: int, notifications: bytes) -> None:
-    """One after the other."""
+    """Write notifications to the kernel, one after the other."""
     while notifications:
         length, _, _ = OUT_HEADER.unpack_from(notifications)
         with suppress(OSError):  # the kernel has no such inode or name, or the mount has ended
@@ -39,7 +39,7 @@ def _serve(device: int, notifications: bytes, caller: int) -> None:
 
 
 def _refuse_requests(device: int, orphaned: threading.Event) -> None:
-    """The kernel ends only those that the mount had read, and a notification may be waiting for any other."""
+    """Fail the requests that a dead mount has not read.  The kernel does not, and a notification may wait for one."""
     orphaned.wait()
     request = mmap.mmap(-1, _REQUEST_BYTES_MAX)
     with suppress(OSError):  # unmounted
@@ -48,7 +48,7 @@ def _refuse_requests(device: int, orphaned: threading.Event) -> None:
 
 
 def _main(mount: socket.socket, device: int) -> None:
-    """The process outlasts this until all notifications have returned.  Its end is that of the connection."""
+    """Serve until the mount ends.  The process lives on, and keeps the connection, until all notifications are done."""
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):  # a service manager sends them to all processes
         signal.signal(number, signal.SIG_IGN)
     orphaned = threading.Event()

@@ -1,0 +1,117 @@
+"""Starting and ending pyfuse3's session, with ``hooks.c`` between libfuse and pyfuse3."""
+
+import ctypes
+import os
+import tempfile
+from pathlib import Path
+from typing import Final
+
+import pyfuse3
+
+from qunfs.fuse_client.binding import hooks_library, interrupts
+from qunfs.fuse_client.binding.handlers import Handlers, current
+from qunfs.host.fuse_checks import DEVICE, require_fusermount
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+
+HIDE_CALLERS: Final = "QUNFS_HIDE_CALLERS"
+"""With this environment variable a mount treats all programs as if they were outside its pid namespace."""
+
+_REMEDY: Final = "install gcc, pkg-config and libfuse3-dev, then qunfs again (pip install --force-reinstall)"
+
+_TASKS_MAX: Final = 1 << 22
+"""Linux has no more threads.  However many requests wait, one more task must read interrupts and unlocks."""
+
+_on_interrupt: Final = ctypes.CFUNCTYPE(None, ctypes.c_int64, ctypes.c_int64)(interrupts.interrupted)
+
+
+def start(handlers: Handlers, mountpoint: Path, options: set[str], *, top: int, locks: bool) -> int:
+    """Mount the directory ``top``, and return the descriptor of the kernel's device.  Raises LocalError.
+
+    Without ``locks`` the kernel keeps locks to itself.
+    """
+    install_hooks(top, locks=locks)
+    if top != ROOT:
+        handlers.confine(top)
+    before = device_descriptors()
+    with _StderrCapture() as said:
+        try:
+            pyfuse3.init(handlers, str(mountpoint), options)
+            failed = False
+        except RuntimeError:  # libfuse has said why, on standard error
+            failed = True
+    if failed:
+        reason = " / ".join(said.text.split("\n")) or "no reason given"
+        if os.geteuid() != 0:  # root mounts without it
+            require_fusermount()
+            if "not permitted" in reason:
+                reason += "; fusermount3 must be set-user-ID root and allowed to gain privileges, or mount as root"
+        raise LocalError(f"{mountpoint}: cannot be mounted: {reason}")
+    fresh = device_descriptors() - before
+    if current.armed:
+        pyfuse3.close()
+        raise LocalError(f"{pyfuse3.__file__} does not call libfuse in a way that qunfs knows; {_REMEDY}")
+    if len(fresh) != 1:
+        pyfuse3.close()
+        raise LocalError(f"{DEVICE}: {len(fresh)} descriptors after mounting {mountpoint}; expected one")
+    return fresh.pop()
+
+
+async def answer_requests() -> None:
+    """Run the handlers until the kernel ends the session."""
+    await pyfuse3.main(max_tasks=_TASKS_MAX)
+
+
+def end(*, unmount: bool) -> None:
+    """End the session.  A handler that is called without a kernel afterwards finds nothing of its last request."""
+    pyfuse3.close(unmount=unmount)
+    ctypes.memset(ctypes.byref(current), 0, ctypes.sizeof(current))
+
+
+def install_hooks(top: int, *, locks: bool) -> None:
+    """Hook the session that pyfuse3 makes next.  Raises LocalError."""
+    try:
+        path = hooks_library.build(hooks_library.SOURCE.parent)
+        ctypes.CDLL(pyfuse3.__file__, os.RTLD_GLOBAL)  # which shows its libfuse to the hooks
+        library = ctypes.CDLL(str(path))
+    except OSError as error:
+        raise LocalError(f"mounting needs {hooks_library.SOURCE} compiled and loaded ({error}); {_REMEDY}") from error
+    current.top, current.locks, current.armed = top, locks, True
+    current.hides_callers = bool(os.environ.get(HIDE_CALLERS)) or _is_proc_foreign()
+    library.qunfs_hook(os.fsencode(pyfuse3.__file__), ctypes.byref(current), _on_interrupt)
+
+
+def _is_proc_foreign() -> bool:
+    """Return whether /proc is that of another pid namespace, where the kernel's numbers mean other threads."""
+    return os.path.realpath("/proc/self") != f"/proc/{os.getpid()}"
+
+
+def device_descriptors() -> set[int]:
+    """Return this process's descriptors of the kernel's device."""
+    found = set()
+    for name in os.listdir("/proc/self/fd"):
+        try:
+            if os.readlink(f"/proc/self/fd/{name}") == DEVICE:
+                found.add(int(name))
+        except FileNotFoundError:  # the listing's own
+            continue
+    return found
+
+
+class _StderrCapture:
+    """Collects what is written to descriptor 2, the only place where libfuse says what is wrong."""
+
+    text = ""
+
+    def __enter__(self) -> "_StderrCapture":
+        self._file = tempfile.TemporaryFile()
+        self._saved = os.dup(2)
+        os.dup2(self._file.fileno(), 2)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        os.dup2(self._saved, 2)
+        os.close(self._saved)
+        self._file.seek(0)
+        self.text = self._file.read().decode(errors="replace").strip()
+        self._file.close()

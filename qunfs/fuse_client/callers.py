@@ -1,0 +1,417 @@
+"""In whose name a request reaches the replicas.
+
+Replicas know only users and groups.  The kernel names a caller's user and group, but neither its supplementary groups
+nor its capabilities.  It has checked the request with all of them, though.  So each handler declares what that check
+*needs*, and a caller counts as having what it must have had to pass.
+
+/proc shows most callers, which saves guessing.  For a *hidden* one the mount adds the groups without which the kernel
+would have refused.  If no group explains why the kernel has allowed what the replicas refuse, a capability does, and
+the request is made again as user 0.  The cluster's file says whether this client may do so (``uids`` and ``squash``).
+"""
+
+import errno
+import functools
+import os
+import stat
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import IntFlag
+from pathlib import Path
+from typing import Any, Final, NamedTuple, cast
+
+import pyfuse3
+
+from qunfs.base.recent import remember
+from qunfs.fuse_client.binding import KERNEL_RELEASE
+from qunfs.fuse_client.binding.attributes import in_kernel, times_set_to_now
+from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.ids import is_directory
+from qunfs.objects.permissions import EXECUTE, READ, SEARCH, WRITE, granted, in_group
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
+
+GROUPS_LIFETIME_S: Final = 1.0
+"""How long the groups of a process are believed.  Reading them costs more than the rest of a cached request."""
+
+PROCESSES_MAX: Final = 1024
+"""Of how many processes the groups are remembered."""
+
+_PROC: Final = Path("/proc")
+_FMODE_EXEC: Final = 0x20
+"""The kernel adds this to the flags when it opens a program to run it."""
+_ACCESS_BITS: Final = 0o777 | stat.S_ISVTX
+_ITS_GROUP: Final = -1
+
+
+# --- what handlers get in place of pyfuse3's context ------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class Caller:
+    """Somebody other than user 0, with the credentials that hold for one request."""
+
+    pid: int
+    uid: int
+    gid: int
+    credentials: Credentials
+
+
+@dataclass(frozen=True, slots=True)
+class AsSuperuser:
+    """A caller whose request is made again as user 0, because a capability allows it."""
+
+    original: pyfuse3.RequestContext
+    caller: Credentials
+    """This user owns what the request makes, and writes what it opens."""
+    uid: int = 0
+
+    @property
+    def gid(self) -> int:
+        return self.original.gid
+
+    @property
+    def pid(self) -> int:
+        return self.original.pid
+
+
+def caller_of(context: pyfuse3.RequestContext | AsSuperuser, credentials: Credentials) -> Credentials:
+    """Return who is really behind a request that has these credentials."""
+    return context.caller if isinstance(context, AsSuperuser) else credentials
+
+
+def owner_of_new(context: pyfuse3.RequestContext | AsSuperuser) -> int | None:
+    """Return the user to name as the owner of what a request makes, or None if the credentials say it."""
+    return context.caller.uid if isinstance(context, AsSuperuser) else None
+
+
+# --- what /proc shows -------------------------------------------------------------------------------------------------
+
+
+class CredentialCache:
+    """Remembers the supplementary groups of the threads that have lately made requests."""
+
+    def __init__(
+        self, proc: Path = _PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
+    ) -> None:
+        self._proc, self._now, self._capacity = proc, now, capacity
+        self._known: OrderedDict[tuple[int, int, int], tuple[float, Credentials | None]] = OrderedDict()
+
+    def of(self, context: pyfuse3.RequestContext | Caller) -> Credentials:
+        """Return the credentials with which a request goes to the replicas."""
+        uid, gid = context.uid, context.gid
+        if uid == 0 == gid:
+            return SUPERUSER
+        return context.credentials if isinstance(context, Caller) else self.of_process(context.pid, uid, gid)
+
+    def of_process(self, pid: int, uid: int, gid: int) -> Credentials:
+        """Return the credentials of a thread.  The superuser's groups decide nothing, and are not read."""
+        return (self.shown(pid, uid, gid) if uid else None) or Credentials(uid, gid)
+
+    def shown(self, pid: int, uid: int, gid: int) -> Credentials | None:
+        """Return the credentials that /proc shows for a thread, or None if the thread is hidden."""
+        key, now = (pid, uid, gid), self._now()
+        held = self._known.get(key)
+        if held is None or held[0] <= now:
+            held = now + GROUPS_LIFETIME_S, self._read(pid, uid, gid)
+            remember(self._known, key, held, self._capacity)
+        return held[1]
+
+    def renew(self, context: pyfuse3.RequestContext | Caller) -> bool:
+        """Read the groups of a thread again, and return whether they have changed."""
+        key = context.pid, context.uid, context.gid
+        held = self._known.pop(key, None)
+        return held is not None and self.shown(*key) != held[1]
+
+    def _read(self, pid: int, uid: int, gid: int) -> Credentials | None:
+        """A thread also counts as hidden while it acts for somebody else, as it does beneath overlayfs."""
+        status = _status_of(pid, self._proc)
+        ids = [int(status.get(name, [own])[-1]) for name, own in ((b"Uid", uid), (b"Gid", gid))]
+        if b"Groups" not in status or ids != [uid, gid]:
+            return None
+        return Credentials(uid, gid, tuple(sorted(set(map(int, status[b"Groups"]))))[: DEFAULT_LIMITS.groups_max])
+
+
+def _status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
+    try:
+        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
+    except OSError:
+        return {}
+    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
+
+
+class Capability(IntFlag):
+    """The capabilities(7) that are about the permissions of files, as /proc/PID/status numbers them."""
+
+    CHOWN = 1 << 0
+    DAC_OVERRIDE = 1 << 1
+    DAC_READ_SEARCH = 1 << 2
+    FOWNER = 1 << 3
+
+
+_ANY: Final = Capability.CHOWN | Capability.DAC_OVERRIDE | Capability.DAC_READ_SEARCH | Capability.FOWNER
+_OWNERSHIP: Final = Capability.CHOWN | Capability.FOWNER
+
+
+@dataclass(frozen=True, slots=True)
+class Held:
+    """The capabilities of a thread, and the users and groups over whose objects it has them."""
+
+    capabilities: int
+    users: Sequence[range]
+    groups: Sequence[range]
+
+    def over(self, attributes: fattr3, one_of: Capability) -> bool:
+        """Return whether the thread has one of these capabilities over an object."""
+        return (
+            bool(self.capabilities & one_of)
+            and any(attributes.uid in users for users in self.users)
+            and any(attributes.gid in groups for groups in self.groups)
+        )
+
+
+def held_by(thread: int, proc: Path = _PROC) -> Held | None:
+    """Return the capabilities of a thread, or None if /proc shows none."""
+    effective, folder = int(_status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
+    try:
+        return Held(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
+    except OSError:
+        return None
+
+
+def _ids(table: Path) -> list[range]:
+    """Return the ids that a user namespace has, as this process calls them."""
+    rows = [[int(field) for field in line.split()] for line in table.read_bytes().split(b"\n") if line]
+    return [range(outside, outside + count) for _, outside, count in rows]
+
+
+def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
+    """Return whether a caller may be able to change an object's mode as its owner can.  A hidden one may."""
+    held = held_by(context.pid)
+    return not _status_of(context.pid, _PROC) if held is None else held.over(attributes, Capability.FOWNER)
+
+
+# --- what the kernel has checked --------------------------------------------------------------------------------------
+
+
+class Need(NamedTuple):
+    """One thing that the kernel has required of the caller."""
+
+    obj: int
+    wanted: int = 0
+    """The mode grants these rights, if any are named."""
+    by_owner: bool = False
+    """Owning the object is enough."""
+    capabilities: Capability = Capability(0)
+    """Each of these is enough, besides those that stand in for ``wanted``."""
+    group: int | None = None
+    """The caller is also in this group, or in the object's own for ``_ITS_GROUP``."""
+
+    def is_met(self, mode: int, uid: int, gid: int, who: Credentials) -> bool:
+        """Return whether these credentials pass without a capability."""
+        if self.group is not None and not in_group(who, self._group(gid)):
+            return False
+        return (self.by_owner and who.uid == uid) or 0 < self.wanted == granted(mode, uid, gid, who) & self.wanted
+
+    def explained(self, mode: int, uid: int, gid: int, who: Credentials) -> Credentials:
+        """Return the credentials with one more group, if that makes them pass."""
+        if self.is_met(mode, uid, gid, who):
+            return who
+        member = who._replace(groups=tuple(sorted({*who.groups, self._group(gid)})))
+        return member if self.is_met(mode, uid, gid, member) else who
+
+    def overridden_by(self) -> Capability:
+        """Return the capabilities of which each is enough."""
+        if not self.wanted:
+            return self.capabilities
+        reads = Capability(0) if self.wanted & WRITE else Capability.DAC_READ_SEARCH
+        return self.capabilities | Capability.DAC_OVERRIDE | reads
+
+    def _group(self, gid: int) -> int:
+        return gid if self.group is None or self.group == _ITS_GROUP else self.group
+
+
+class Unbinding(NamedTuple):
+    """A name is to go.  What that needs of its object is known only once the name is looked up."""
+
+    directory: int
+    name: bytes
+    moves: bool = False
+    """Whether the object gets another parent."""
+
+
+Needs = Iterable[Need | Unbinding]
+
+
+def to_have(wanted: int) -> Callable[..., Needs]:
+    """Return the needs of requests for which the mode of their first argument must grant these rights."""
+    return lambda obj, *_: [Need(obj, wanted)]
+
+
+def to_open(obj: int, flags: int) -> Needs:
+    """Return the needs of an open."""
+    return [Need(obj, EXECUTE if flags & _FMODE_EXEC else needed_to_open(flags))]
+
+
+def needed_to_open(flags: int) -> int:
+    """Return what a file's mode must grant to an open with these flags."""
+    wanted = {os.O_RDONLY: READ, os.O_WRONLY: WRITE}.get(flags & os.O_ACCMODE, READ | WRITE)
+    return wanted | WRITE if flags & os.O_TRUNC else wanted
+
+
+def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
+    """Return the needs of a new file.  Linux 6.0 and later pass on a set-gid bit only for members of its group."""
+    inherits = in_kernel.of.get(directory, (0,))[0] & mode & stat.S_ISGID
+    is_member = inherits and mode & stat.S_IXGRP and KERNEL_RELEASE >= (6, 0)
+    return [Need(directory, WRITE | SEARCH, group=_ITS_GROUP if is_member else None)]
+
+
+def to_link(_obj: int, directory: int, _name: bytes) -> Needs:
+    """Return the needs of a link."""
+    return [Need(directory, WRITE | SEARCH)]
+
+
+def to_remove(directory: int, name: bytes, moves: bool = False) -> Needs:
+    """Return the needs of an unlink or an rmdir."""
+    return [Need(directory, WRITE | SEARCH), Unbinding(directory, name, moves)]
+
+
+def to_rename(source: int, name: bytes, target: int, new_name: bytes, flags: int) -> Needs:
+    """Return the needs of a rename."""
+    moves, swaps = source != target, bool(flags & pyfuse3.RENAME_EXCHANGE)
+    return [*to_remove(source, name, moves), *to_remove(target, new_name, moves and swaps)]
+
+
+def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, fh: int | None) -> Needs:
+    """Return the needs of a SETATTR.  A mode that comes with a size or an owner only clears set-id bits."""
+    if fields.update_size:
+        return [Need(obj, WRITE)] if fh is None else []
+    if fields.update_uid or fields.update_gid:
+        _, uid, gid = in_kernel.of.get(obj, (0, None, None))
+        keeps_owner = not fields.update_uid or new.st_uid == uid
+        group = new.st_gid if fields.update_gid and new.st_gid != gid else None
+        return [Need(obj, 0, keeps_owner, Capability.CHOWN, group)]
+    if fields.update_mode:
+        return [Need(obj, 0, True, Capability.FOWNER, _ITS_GROUP if new.st_mode & stat.S_ISGID else None)]
+    return [Need(obj, WRITE if all(times_set_to_now(new)) else 0, True, Capability.FOWNER)]
+
+
+def require_listable(context: object, directory: int) -> None:
+    """Refuse at an opendir what the replicas would at the readdir, whose request does not say who makes it."""
+    known = in_kernel.of.get(directory)
+    if isinstance(context, Caller) and known and not Need(directory, READ).is_met(*known, context.credentials):
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)
+
+
+def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
+    """Declare what the kernel has checked for a handler.  ``needs`` takes the handler's arguments but the context."""
+
+    def decorate(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
+        @functools.wraps(body)
+        def as_caller(*args: Any) -> Answer[T]:
+            context = args[-1]
+            if context.uid and isinstance(context, pyfuse3.RequestContext):
+                return cast(Callers, args[0].callers).run(body, args[:-1], context, needs)
+            return cast(Callable[..., Answer[T]], body)(*args)
+
+        return cast(Callable[P, Answer[T]], as_caller)
+
+    return decorate
+
+
+class Callers:
+    """Runs the requests of users other than 0 with their groups and capabilities."""
+
+    def __init__(self, service: MetadataService, files: Files, credentials: CredentialCache) -> None:
+        self._service, self._files, self._credentials = service, files, credentials
+
+    async def run(
+        self,
+        body: Callable[..., Answer[T]],
+        arguments: tuple[Any, ...],
+        context: pyfuse3.RequestContext,
+        needs: Callable[..., Needs],
+    ) -> T:
+        """Run a handler, and once more if it is refused to somebody who may do more than it seemed."""
+        pid, uid, gid = context.pid, context.uid, context.gid
+        who = self._credentials.shown(pid, uid, gid) or _with_groups(Credentials(uid, gid), needs(*arguments[1:]))
+        try:
+            return await body(*arguments, Caller(pid, uid, gid, who))
+        except StatusError as error:
+            if error.status not in FORBIDDEN:
+                raise
+            refused = error
+        self._credentials.renew(context)
+        member, is_capable = await self._reconsider(pid, who, needs(*arguments[1:]))
+        if member == who and not is_capable:
+            raise refused
+        try:
+            return await body(*arguments, AsSuperuser(context, member) if is_capable else Caller(pid, uid, gid, member))
+        except OperationRefused:  # cluster.toml does not let this client act for user 0
+            raise refused from None
+
+    async def _reconsider(self, thread: int, who: Credentials, needs: Needs) -> tuple[Credentials, bool]:
+        """Return a refused caller's present credentials, and whether it has capabilities for all that they lack."""
+        shown = self._credentials.shown(thread, who.uid, who.gid)
+        who, asked = shown or who, self._files.cache.now()
+        try:
+            present = [found for need in needs for found in await self._with_attributes(need, who)]
+        except OperationRefused:  # this client may not look as user 0
+            return who, False
+        if shown is None:
+            self._require_known_to_kernel([attributes for _, attributes in present], asked)
+            who = _with_groups(who, [need for need, _ in present])
+        lacking = [(need, now) for need, now in present if not need.is_met(now.mode, now.uid, now.gid, who)]
+        if shown is None:
+            return who, bool(lacking) and not any(_may_pass_as_owner(need, who) for need, _ in lacking)
+        held = held_by(thread) if lacking else None
+        return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
+
+    async def _with_attributes(self, need: Need | Unbinding, who: Credentials) -> list[tuple[Need, fattr3]]:
+        """Ask the replicas for the objects of a need, since the kernel may have gone by old attributes."""
+        if isinstance(need, Need):
+            attributes = (await self._service.getattr(who, need.obj)).obj_attributes
+            return [] if attributes is None else [(need, attributes)]
+        found = await self._service.lookup(who, need.directory, need.name)
+        if found.status in FORBIDDEN:
+            found = await self._service.lookup(SUPERUSER, need.directory, need.name)
+        around, there, needs = found.dir_attributes, found.obj_attributes, []
+        if around is None or there is None:
+            return []
+        if around.mode & stat.S_ISVTX and around.uid != who.uid:
+            needs.append(Need(there.fileid, 0, True, Capability.FOWNER))
+        if need.moves and is_directory(there.fileid):
+            needs.append(Need(there.fileid, WRITE))
+        return [(each, there) for each in needs]
+
+    def _require_known_to_kernel(self, objects: list[fattr3], asked: float) -> None:
+        """A check by other permissions proves nothing.  ESTALE makes the kernel check again, by the present ones."""
+        is_outdated = False
+        for now in objects:
+            mode, *owners = in_kernel.of.get(now.fileid, (0,))
+            if (mode ^ now.mode) & _ACCESS_BITS or owners != [now.uid, now.gid]:
+                self._files.learn(now, asked)
+                self._files.kernel.invalidate(now.fileid)
+                is_outdated = True
+        if is_outdated:
+            raise pyfuse3.FUSEError(errno.ESTALE)
+
+
+def _with_groups(who: Credentials, needs: Needs) -> Credentials:
+    """Add the groups without which the kernel would have refused a hidden caller."""
+    for need in needs:
+        if isinstance(need, Need) and need.obj in in_kernel.of:
+            who = need.explained(*in_kernel.of[need.obj], who)
+    return who
+
+
+def _may_pass_as_owner(need: Need, who: Credentials) -> bool:
+    """Return whether the kernel may have let a caller pass as the owner that it once was, with no capability."""
+    return bool(need.capabilities & _OWNERSHIP) and who.uid in in_kernel.former_owners.get(need.obj, ())

@@ -1,0 +1,129 @@
+"""Callers that /proc does not show, as when the mount is in a container, have their groups and no more."""
+
+# ruff: noqa: S103 - modes are what is tested
+
+import errno
+import os
+import stat
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.fuse_client.callers import Callers, Capability, CredentialCache, Need
+from qunfs.nfs.types import fattr3, ftype3
+from qunfs.protocol.model.operation import Credentials
+from tests.fuse.conftest import REPOSITORY, as_user, refused
+from tests.support.programs import PATIENCE_S, skip_without_fuse
+
+USER, GROUP, OTHER_GROUP = 61001, 62000, 62001
+LONG = "attr_timeout=1000", "entry_timeout=1000"
+
+
+@pytest.fixture
+def hidden(mounter, namespace, monkeypatch):
+    """A mount that sees no caller, and whose kernel keeps attributes for the whole test."""
+    with monkeypatch.context() as patch:
+        patch.setenv(HIDE_CALLERS, "1")
+        return mounter(namespace, "hidden", *LONG).path
+
+
+def of_group(path, mode, group=GROUP):
+    os.chown(path, 0, group)
+    os.chmod(path, mode)
+
+
+def test_a_member_of_a_group_has_its_rights(hidden):
+    for name, group in (("d", GROUP), ("e", OTHER_GROUP), ("d/sub", 62002)):
+        (hidden / name).mkdir()
+        of_group(hidden / name, 0o770, group)
+    (hidden / "inherits").mkdir()
+    of_group(hidden / "inherits", 0o2777)
+    (hidden / "d/f").write_text("old")
+    of_group(hidden / "d/f", 0o660)
+
+    def member():
+        assert sorted(os.listdir(hidden / "d")) == ["f", "sub"]
+        with open(hidden / "d/f", "a") as file:
+            file.write(" and new")
+        os.utime(hidden / "d/f")
+        os.setxattr(hidden / "d/f", "user.a", b"b")
+        os.rename(hidden / "d/f", hidden / "e/f")
+        os.rename(hidden / "d/sub", hidden / "e/sub")
+        assert (hidden / "e/f").read_text() == "old and new"
+        os.close(os.open(hidden / "inherits/program", os.O_CREAT, 0o2750))
+        (hidden / "d/own").touch()
+        os.chown(hidden / "d/own", -1, OTHER_GROUP)
+        os.chmod(hidden / "d/own", 0o2755)
+
+    as_user(USER, member, (GROUP, OTHER_GROUP, 62002))
+    assert (hidden / "inherits/program").stat().st_mode & stat.S_ISGID
+    own = (hidden / "d/own").stat()
+    assert (own.st_uid, own.st_gid, stat.S_IMODE(own.st_mode)) == (USER, OTHER_GROUP, 0o2755)
+
+
+@pytest.mark.parametrize("mode", [0o770, 0o700])
+@pytest.mark.parametrize("is_member", [False, True])
+def test_a_check_by_old_permissions_proves_nothing(hidden, mount, mode, is_member):
+    (hidden / "d").mkdir()
+    of_group(hidden / "d", 0o777)
+    os.stat(hidden / "d")
+    os.chmod(mount.path / "d", mode)
+
+    def user():
+        if is_member and mode == 0o770:
+            (hidden / "d/f").touch()
+        else:
+            with refused(errno.EACCES):
+                (hidden / "d/f").touch()
+
+    as_user(USER, user, (GROUP,) * is_member)
+
+
+def test_a_former_owner_gets_no_capability(hidden, mount):
+    (hidden / "f").touch()
+    os.chown(hidden / "f", USER, USER)
+    os.chown(mount.path / "f", 0, 0)
+
+    def former_owner():
+        with refused(errno.EPERM):
+            os.chmod(hidden / "f", 0o4755)
+
+    as_user(USER, former_owner)
+
+
+async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
+    now = fattr3(ftype3.NF3REG, 0o644, 1, 0, 0, 0, 0, (0, 0), 0, 7777, 1, 2, 3)
+
+    async def getattr_(who, obj):
+        return SimpleNamespace(obj_attributes=now)
+
+    callers = Callers(
+        SimpleNamespace(getattr=getattr_), SimpleNamespace(cache=SimpleNamespace(now=float)), CredentialCache()
+    )
+    entry_attributes(now._replace(uid=USER), 1.0)
+    entry_attributes(now, 1.0)
+    for user, is_capable in ((USER, False), (USER + 1, True)):
+        who = Credentials(user, user)
+        assert await callers._reconsider(0, who, [Need(7777, 0, True, Capability.FOWNER)]) == (who, is_capable)
+    del in_kernel.of[7777], in_kernel.former_owners[7777]
+
+
+def test_a_thread_that_acts_for_somebody_else_is_hidden():
+    cache = CredentialCache()
+    assert cache.shown(os.getpid(), os.geteuid(), os.getegid()) is not None
+    assert cache.shown(os.getpid(), USER, os.getegid()) is None
+
+
+def test_the_numbers_of_another_pid_namespace_are_not_looked_up_in_proc():
+    skip_without_fuse()
+    if os.geteuid():
+        pytest.skip("makes a pid namespace, which only root may")
+    code = "from qunfs.fuse_client.binding.session import *; install_hooks(1, locks=False); exit(current.hides_callers)"
+    environment = {name: value for name, value in os.environ.items() if name != HIDE_CALLERS}
+    for options, hides in ((["--mount-proc"], 0), ([], 1)):
+        command = ["unshare", "--pid", "--fork", *options, sys.executable, "-c", code]
+        assert subprocess.run(command, cwd=REPOSITORY, env=environment, timeout=PATIENCE_S).returncode == hides
