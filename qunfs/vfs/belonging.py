@@ -27,7 +27,7 @@ LOCK_CLIENTS: Final = "lock-clients.json"
 
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
-    """A contents folder of this cluster, made at first use.  Raises LocalError, also when it is another cluster's."""
+    """Open a contents folder of this cluster, or make it.  Raises LocalError, also when it is another cluster's."""
     return ContentStore(folder, lambda: _admit(cluster, folder))
 
 
@@ -130,7 +130,7 @@ def _is_spare_copy(cluster: Cluster, folder: Path) -> bool:
 
 
 def _cluster_around(folder: Path) -> Path | None:
-    """The directory of the cluster that has a folder in the default place, if there is one."""
+    """Return the directory of the cluster that has a folder in the default place, if there is one."""
     match folder.resolve().parts:
         case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
             return Path(*above)

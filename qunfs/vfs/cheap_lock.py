@@ -13,7 +13,7 @@ _waits: Final[dict[trio.lowlevel.Task, trio.CancelScope]] = {}
 
 
 def give_up(task: trio.lowlevel.Task) -> bool:
-    """Have a task that waits in :func:`may_give_up` get OperationGivenUp instead; whether it does wait."""
+    """Have a task that waits in :func:`may_give_up` get OperationGivenUp instead.  Return whether it does wait."""
     if task in _waits:
         _waits[task].cancel()
     return task in _waits
@@ -21,7 +21,7 @@ def give_up(task: trio.lowlevel.Task) -> bool:
 
 @contextmanager
 def may_give_up() -> Iterator[None]:
-    """Around a wait for another task, which in turn may wait for servers."""
+    """Let :func:`give_up` end a wait for another task, which in turn may wait for servers."""
     task = trio.lowlevel.current_task()
     wait = _waits[task] = trio.CancelScope()
     try:
@@ -52,7 +52,7 @@ class CheapLock:
             await self._waiting.park()
 
     def share(self) -> None:
-        """For its holder: it stays held until another task has called :meth:`release` too."""
+        """Keep the lock held until another task has called :meth:`release` too.  Only its holder may call this."""
         self._holders += 1
 
     async def __aexit__(

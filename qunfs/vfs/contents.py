@@ -5,7 +5,7 @@
     FOLDER/store           the UUID; also the lock that keeps a second mount out
     FOLDER/cluster.id      whose it is: see belonging.py
     FOLDER/power.json      when it has lost power: see power_cuts.py
-    FOLDER/unsaved         replicated files with writes in memory: see unsaved.py
+    FOLDER/unsaved         replicated files with writes in memory: see loss_notes.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
     FOLDER/spare/removed-ID  the contents of a removed object that the kernel may still ask for
@@ -15,7 +15,7 @@ and which its size does not betray.  The bit is set before the first such write 
 a crash in between shows at the next open.
 
 Its executable bit, the *cut*, says that it is about to be as long as the attribute object says, which is told first,
-and was that long before: whatever is found behind that end after a crash is what was cut off, and no unreported write.
+and was that long before: whatever is found behind that end after a crash is what was cut off, and no uncommitted write.
 
 Its *stamp*, an extended attribute where the disk has those, says how many bytes have been synced, and which ctime the
 attribute object had at the last sync or truncation.  No power cut explains fewer bytes, and replicas with an older
@@ -40,9 +40,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.power_cuts import PowerCuts
+from qunfs.vfs.power_cuts import PowerCuts, forget_appends
 from qunfs.vfs.syncing import Syncing
-from qunfs.vfs.tails import forget_appends
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
@@ -52,13 +51,13 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
-"""The object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
+"""A stamp has the object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
 
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
 SPARES_MAX: Final = 1024
-"""Spare files kept: an inode each, and no blocks.  Creations and removals that alternate need a few hundred at most;
-after the removal of a whole tree the rest would lie about for good."""
+"""So many spare files are kept, each with an inode and no blocks.  Creations and removals that alternate need a few
+hundred at most, and after the removal of a whole tree the rest would lie about for good."""
 
 
 class FolderInUse(LocalError):
@@ -121,7 +120,7 @@ class ContentStore:
         return self._aside.get(obj) or f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
 
     def open(self, obj: int) -> int | None:
-        """A descriptor of an object's contents, or None when there are none here.
+        """Return a descriptor of an object's contents, or None when there are none here.
 
         It is good for reading only when the disk is (:func:`is_writable`).
         """
@@ -137,7 +136,7 @@ class ContentStore:
             return os.open(path, _READ_FLAGS)
 
     def reads_only(self, fd: int) -> bool:
-        """Whether :meth:`open` has given such a descriptor."""
+        """Whether :meth:`open` has given a descriptor that is good for reading only."""
         return self._was_read_only and not is_writable(fd)
 
     def has(self, obj: int) -> bool:
@@ -145,14 +144,14 @@ class ContentStore:
         return os.path.lexists(self._path(obj))
 
     def used(self, obj: int) -> int | None:
-        """The bytes that an object's contents take on the disk; None if it does not tell."""
+        """Return the bytes that an object's contents take on the disk, or None if that does not tell."""
         try:
             return os.lstat(self._path(obj)).st_blocks * 512
         except OSError:
             return None
 
     def create(self, obj: int, *, is_new: bool = False) -> int:
-        """A descriptor of an object's contents, made empty when there are none yet, as is sure if it ``is_new``."""
+        """Open an object's contents, and make empty ones if there are none.  With ``is_new`` there surely are none."""
         path = self._path(obj)
         self.syncing.changed(path.rpartition("/")[0])
         try:
@@ -197,7 +196,7 @@ class ContentStore:
             self._aside[obj] = aside
 
     def discard(self, obj: int) -> None:
-        """Remove an object's contents, on which no descriptor may be open: what they were in may serve another."""
+        """Remove an object's contents.  No descriptor may be open, since their file may serve another object."""
         path = self._path(obj)
         self._aside.pop(obj, None)
         self.syncing.removed(obj)
@@ -212,7 +211,7 @@ class ContentStore:
     # --- spare files ------------------------------------------------------------------------------------------------
 
     def _count_spares(self) -> int:
-        """How many spare files an earlier mount has left; others, after a gap or too many, are removed."""
+        """Count the spare files that an earlier mount has left.  Remove those behind a gap or beyond the limit."""
         found = set(os.listdir(self._spare))
         count = 0
         while count < SPARES_MAX and str(count) in found:
@@ -247,7 +246,7 @@ class ContentStore:
         return True
 
     def _reuse(self, path: str) -> int | None:
-        """A descriptor of the last spare file, which now is at ``path``, where nothing was; None if it is unfit."""
+        """Move the last spare file to a free ``path`` and return its descriptor, or None if it is unfit."""
         spare = f"{self._spare}/{self._spares - 1}"
         fd = _open_empty(spare)
         if fd is not None:
@@ -262,7 +261,7 @@ class ContentStore:
         return fd
 
     def statvfs(self) -> os.statvfs_result:
-        """The room on the file system that holds the folder."""
+        """Return the room on the file system that holds the folder."""
         return os.statvfs(self._data)
 
     def close(self) -> None:
@@ -282,7 +281,7 @@ def _is_plain(status: os.stat_result) -> bool:
 
 
 def _open_empty(spare: str) -> int | None:
-    """A descriptor of a spare file.
+    """Return a descriptor of a spare file.
 
     One that is not as it must be is removed.  It is not emptied here: what is truncated and then written ext4 takes for
     a file that is being replaced, and sends it to the disk when it is closed.
@@ -337,7 +336,7 @@ class Stamp(NamedTuple):
 
 
 def stamp(fd: int, obj: int, new: Stamp) -> None:
-    """Where it fails there is no stamp, which only tells less."""
+    """Stamp contents.  If that fails they have no stamp, which only tells less."""
     try:
         os.setxattr(fd, _STAMP_NAME, _STAMP.pack(obj, *new))
     except OSError:
@@ -346,7 +345,7 @@ def stamp(fd: int, obj: int, new: Stamp) -> None:
 
 
 def read_stamp(fd: int, obj: int) -> Stamp:
-    """Zeros if there is none."""
+    """Return the stamp of contents, or one of zeros if they have none."""
     with contextlib.suppress(OSError, struct.error):
         owner, synced, ctime = _STAMP.unpack(os.getxattr(fd, _STAMP_NAME))
         if owner == obj:
@@ -367,12 +366,12 @@ def is_writable(fd: int) -> bool:
 
 
 def end_of(fd: int) -> int:
-    """The size of contents, at a third of the cost of fstat.  Nothing goes by their descriptor's position."""
+    """Return the size of contents, at a third of the cost of fstat.  Nothing goes by their descriptor's position."""
     return os.lseek(fd, 0, os.SEEK_END)
 
 
 def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
-    """Contents from an offset; less only where they end, which may be known.
+    """Read contents from an offset.  The bytes are fewer only at the ``end``, which the caller may know.
 
     What a disk cannot read may come out as a short read, and the error only with the next one.
     """
@@ -386,7 +385,7 @@ def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
 
 
 def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
-    """Write all of the data, as the kernel expects of a FUSE write; where the ``end`` was before.
+    """Write all of the data, as the kernel expects of a FUSE write.  Return where the ``end`` was before.
 
     If that fails, for lack of room most likely, nothing is left behind the old end: whoever appends is told that it has
     failed, and goes on from there.

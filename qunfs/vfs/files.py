@@ -33,10 +33,10 @@ SMALL_BYTES: Final = 64 * 1024
 """Up to this size a file counts as taking what its size needs, which saves most requests a look at the disk."""
 
 TIMES_MAX: Final = 16_384
-"""Objects whose local access times are remembered after they are closed."""
+"""The local access times of so many objects are remembered."""
 
 REMOVED_MAX: Final = 1024
-"""Removed directories, and as many files, that are kept until the kernel forgets them, which it mostly does at once."""
+"""So many removed files, and as many directories, are kept until the kernel forgets them, mostly at once."""
 
 
 class Files:
@@ -61,36 +61,36 @@ class Files:
         self.now_ns: Final = now_ns
         self._contents = contents
         self.stores: Final = {b"", contents.identity}
-        """Those whose contents this mount can use."""
+        """This mount can use the contents of these stores."""
         self._open: dict[int, OpenFile] = {}
         self._atimes: OrderedDict[int, int] = OrderedDict()
         self.errors: Final = WriteErrors(contents.syncing.failed)
         self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime, self.errors.forget]
         """Each drops what it keeps of an object that is removed and no longer in use."""
         self._directories: OrderedDict[int, fattr3] = OrderedDict()
-        """Removed ones that the kernel may still ask for."""
+        """The kernel may still ask for these removed directories."""
         self._held: OrderedDict[int, fattr3 | OpenFile] = OrderedDict()
-        """The same for files.  One is only set aside until it is used; from then on it is pinned."""
+        """It may still ask for these removed files.  Each is only set aside until it is used, and then pinned."""
 
     @property
     def names(self) -> NameCache:
-        """Of a front end that caches names."""
+        """The name cache, which only a mount has."""
         assert self._names is not None
         return self._names
 
     def find(self, obj: int) -> OpenFile | None:
-        """The open file of an object, if it is in use and its attributes are known."""
+        """Return the open file of an object, if it is in use and its attributes are known."""
         file = self._open.get(obj)
         if file is None and obj in self._held:
             file = self._revive(obj)
         return file if file is not None and file.attributes is not None else None
 
     def all(self) -> list[OpenFile]:
-        """Every file in use."""
+        """Return every file in use."""
         return list(self._open.values())
 
     def pin(self, obj: int) -> OpenFile:
-        """The open file of an object, with one more user."""
+        """Return the open file of an object, with one more user."""
         file = self._open.get(obj)
         if file is None:
             file = self._open[obj] = self._revive(obj) if obj in self._held else OpenFile(obj)
@@ -98,7 +98,7 @@ class Files:
         return file
 
     def unpin(self, file: OpenFile) -> None:
-        """One user less; the last one closes the contents."""
+        """Count one user less.  The last one takes the file out of the table."""
         if file.users == 1:  # This comes first, because closing the contents may fail.
             self._open.pop(file.object, None)
         if file.unpin() and file.removed:
@@ -106,7 +106,7 @@ class Files:
 
     @contextmanager
     def using(self, obj: int) -> Iterator[OpenFile]:
-        """The open file of an object for the length of a request."""
+        """Pin the open file of an object for the length of a request."""
         file = self.pin(obj)
         try:
             yield file
@@ -120,7 +120,7 @@ class Files:
         return attributes.store in self.stores
 
     def _has_contents(self, file: OpenFile, attributes: fattr3) -> bool:
-        """Whether those that are open are still the file's: another store may have taken over, or blocks."""
+        """Whether the open contents are still the file's.  Another store, or blocks, may have taken over."""
         return self.is_here(attributes) and not (attributes.store == REPLICATED and file.local.fd is not None)
 
     def require_here(self, file: OpenFile, *, to_change: bool = False) -> None:
@@ -136,7 +136,7 @@ class Files:
         raise StatusError(nfsstat3.NFS3ERR_REMOTE)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> None:
-        """Take note of attributes that the service gave (``asked``: when, by the cache's clock)."""
+        """Take note of attributes that the service gave.  They were ``asked`` for then, by the cache's clock."""
         if attributes is None:
             return
         if self._refused != self.gathering.refused:
@@ -153,7 +153,7 @@ class Files:
         self.cache.learn(attributes, asked)
 
     def cached(self, obj: int) -> tuple[fattr3, float] | None:
-        """Fresh attributes that may be passed to :meth:`learn` again: none that come from a refused update."""
+        """Return fresh attributes for :meth:`learn`, but none that come from a refused update."""
         if self._refused != self.gathering.refused:
             self._forget_refused()
         return self.cache.fresh(obj)
@@ -189,10 +189,9 @@ class Files:
         raise StatusError(status)
 
     def check_itself(self, status: nfsstat3, obj: int) -> None:
-        """The same for a GETATTR, which is about the object alone.
+        """Check the status of a GETATTR, and delete the contents of a file that it finds removed.
 
-        What a quorum says is no more was there when its id was heard of, and ids are never used again: nobody is going
-        to need its contents, except through a handle, or for another request that the removal has overtaken.
+        Ids are never used again.  So only a handle, or a request that the removal has overtaken, can still need them.
         """
         file = self._open.get(obj)
         in_use = file is not None and (file.handles or file.users > 1 or file.local.fd is not None)
@@ -201,7 +200,7 @@ class Files:
         self.check(status, obj)
 
     def seen_here(self, attributes: fattr3) -> fattr3:
-        """Attributes as programs on this mount must see them."""
+        """Return attributes as programs on this mount must see them."""
         obj = attributes.fileid
         file = self._open.get(obj)
         if file is not None and file.attributes is not None:
@@ -220,7 +219,7 @@ class Files:
         return attributes
 
     def with_true_use(self, attributes: fattr3) -> fattr3:
-        """With the space that local contents take, and never with none.
+        """Return attributes with the space that local contents take, which is never 0.
 
         tar takes a file without blocks for one hole, although a mapping may hold data that is still to come.
         """
@@ -232,7 +231,7 @@ class Files:
         return attributes if used is None else attributes._replace(used=max(used, 1))
 
     def atime(self, obj: int) -> int | None:
-        """The access time that was kept locally, if any."""
+        """Return the access time that was kept locally, if any."""
         return self._atimes.get(obj)
 
     def forget_atime(self, obj: int) -> None:
@@ -263,7 +262,7 @@ class Files:
         self.detach(obj)
 
     def hold(self, obj: int, attributes: fattr3) -> None:
-        """The same for a file that the kernel still knows: a bind mount or O_PATH may use it until it is forgotten."""
+        """Keep a removed file that the kernel still knows: a bind mount or O_PATH may use it until it is forgotten."""
         if obj in self._open:
             if obj not in self._held:
                 self._held[obj] = self.pin(obj)
@@ -328,7 +327,7 @@ class Files:
         remember(self._directories, attributes.fileid, attributes, REMOVED_MAX)
 
     def removed_directory(self, obj: int) -> fattr3 | None:
-        """The last attributes of a directory that this mount removed, while the kernel knows it."""
+        """Return the last attributes of a directory that this mount removed, while the kernel knows it."""
         return self._directories.get(obj)
 
     def forget_directory(self, obj: int) -> None:
@@ -359,7 +358,7 @@ def may_write(attributes: fattr3, who: Credentials) -> bool:
 
 
 def mode_once_written(attributes: fattr3, writer: Credentials) -> int:
-    """The mode that SETATTR leaves when somebody has written."""
+    """Return the mode that SETATTR leaves when somebody has written."""
     return attributes.mode if is_superuser(writer) else mode_without_set_id(attributes.mode, attributes.gid, writer)
 
 

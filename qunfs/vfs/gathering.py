@@ -33,9 +33,9 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 FINAL_FLUSH_S: Final = 5.0
-"""How long an ending mount tries to send what it has gathered; the next mount sends the rest."""
+"""How long an ending mount tries to send its queue; the next mount sends the rest."""
 RETURN_S: Final = 0.5
-"""The same if only its lease is left, which others can wait out."""
+"""How long it tries if only its lease is left, which others can wait out."""
 RECOVER_S: Final = 30.0
 """How long a new mount waits for the updates that the last one has left; then they are sent while it serves."""
 
@@ -43,7 +43,7 @@ _UNLINKING: Final = ("dir.remove", "dir.rename")
 
 
 class Gathering:
-    """Of a mount with a client that holds delegations; without one, nothing is ever gathered."""
+    """The queue of a mount whose client holds delegations.  Without such a client nothing is ever queued."""
 
     def __init__(
         self, client: HoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
@@ -55,11 +55,11 @@ class Gathering:
         if client is not None:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
-        """Whether only the changes of open files are gathered, until they are closed."""
+        """Whether only the changes of open files are queued, until they are closed."""
         self._reported = 0
         left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
-        """The objects of the last mount's removals and renames, which may be sent before :meth:`recover` runs."""
+        """The last mount's removals and renames have these objects.  They may be sent before :meth:`recover` runs."""
 
     @property
     def refused(self) -> int:
@@ -68,23 +68,23 @@ class Gathering:
 
     @property
     def untold(self) -> int:
-        """How many of them no fsync has failed for."""
+        """How many refused updates no fsync has failed for."""
         return self.refused - self._reported
 
     @property
     def spared(self) -> Collection[int]:
-        """The objects of those that took no effect at all."""
+        """The objects of refused updates that took no effect at all."""
         return () if self._client is None else self._client.holder.sender.spared
 
     def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
-        """Of each file whose commit is among those.  While it ``has_lost`` them, no waiting update gives it a name."""
+        """Pass on each file whose commit is refused.  While it ``has_lost`` bytes, no waiting update names it."""
         if self._client is not None:
             self._client.holder.sender.on_lost_writes, self._client.holder.has_lost_writes = to, has_lost
         while self._lost_at_start:
             to(self._lost_at_start.pop())
 
     def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
-        """Where a commit of so many bytes is likely to be queued.  By default only a file's first one is."""
+        """Return the outbox if such a commit is likely to be queued.  By default only a file's first one is."""
         if self._client is None or self.outbox is None or not self.lease_on(obj):
             return None
         if self.joins_changes and (not is_empty or obj not in self._client.holder.deferred or obj in self.spared):
@@ -92,7 +92,7 @@ class Gathering:
         return self.outbox if self.outbox.has_room(size) else None
 
     async def wait_for_room(self, obj: int, size: int) -> None:
-        """With write-back, before a commit of so many bytes.  One that is not queued waits until the queue is empty."""
+        """Wait until a commit of so many bytes fits.  One that is not queued would wait for the whole queue."""
         while (
             self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
         ):
@@ -100,12 +100,12 @@ class Gathering:
             await self._client.flush(self._client.holder.backlog.done + 1)
 
     def lease(self) -> bytes:
-        """The mount's lease; empty unless it is valid."""
+        """Return the mount's lease if it is valid, and otherwise nothing."""
         tenure = None if self._client is None else self._client.holder.tenure
         return tenure.lease if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()) else b""
 
     def lease_on(self, obj: int) -> bytes:
-        """The same if an object is delegated.  While that lease is valid, no other client changes the object."""
+        """Return the valid lease under which an object is delegated, if any.  No other client changes it meanwhile."""
         return self.lease() if self._client is not None and self._client.holder.tenure.copies.has(obj) else b""
 
     def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
@@ -113,17 +113,17 @@ class Gathering:
         return self._client is not None and self._client.lacks(directory, name, who)
 
     def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
-        """Of a delegated file that may be read: each open and unlink needs it, and a query would cost more."""
+        """Return the root of a delegated file from its copy.  Each open and unlink needs it, and a query costs more."""
         rows = None if self._client is None else self._client.contents_here(obj, who)
         return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
 
     def is_unsent(self, obj: int) -> bool:
-        """Whether an object has gathered updates."""
+        """Whether an object has queued updates."""
         return self._client is not None and obj in self._client.holder.backlog.last_of
 
     @contextlib.contextmanager
     def deferring(self, obj: int) -> Iterator[None]:
-        """Within the block, changes of a file's attributes may be gathered."""
+        """Within the block, changes of a file's attributes may be queued."""
         deferred = [] if self._client is None else self._client.holder.deferred
         deferred.append(obj)
         try:
@@ -132,11 +132,11 @@ class Gathering:
             deferred.remove(obj)
 
     def holds_up_close(self, obj: int) -> bool:
-        """Whether a file has gathered changes that must be at the replicas when it is closed."""
+        """Whether a file has queued changes that must be at the replicas when it is closed."""
         return self.joins_changes and self.is_unsent(obj)
 
     def hurry(self) -> None:
-        """An update that waits for the queue is going to follow."""
+        """Send the queue now, because an update that waits for it is going to follow."""
         if self._client is not None and self._client.holder.backlog.entries:
             self._client.hurry()
 
@@ -146,7 +146,7 @@ class Gathering:
             await self._client.flush(self._client.holder.backlog.last_of.get(obj, 0) if obj else None)
 
     async def sync(self) -> None:
-        """The same, and EIO if they have refused some of it for which no call had failed when this one began."""
+        """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
         reported = self._reported
         await self.flush()
         if self.refused != reported:
@@ -171,7 +171,7 @@ class Gathering:
             self._client.holder.afterwards(obj, action)
 
     async def recover(self, service: MetadataService, contents: ContentStore) -> None:
-        """Before mounting: send what the last mount has left, and delete the contents of the files that it removes."""
+        """Send the queue that the last mount has left, and delete the contents of the files that it removes."""
         if self._client is None:
             return
         own = Credentials(os.getuid(), os.getgid())

@@ -33,16 +33,16 @@ NAME: Final = "journal"
 _KIND: Final = b"qunfs mount journal "
 FORMAT: Final = _KIND + b"3 "
 _EARLIER: Final = re.compile(_KIND + b"[12] ")
-"""These have fewer kinds of records, and fewer fields."""
+"""Earlier formats have fewer kinds of records, and fewer fields."""
 _SEALED: Final = b"sealed"
 _UNSYNCED: Final = re.compile(FORMAT + rb"[0-9a-f-]{36}|\0\0.*|")
-"""The first line after a restart: a power cut may also leave zeros, or nothing."""
+"""After a restart the first line matches this: a power cut may also leave zeros, or nothing."""
 _HEAD: Final = struct.Struct(">II")
 _NEW: Final = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class JournalFile:
-    """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is gathered."""
+    """The journal of a contents folder whose lock the caller holds.  There is no file while nothing is queued."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
@@ -50,7 +50,7 @@ class JournalFile:
         self._is_sealed = False
 
     def backlog(self) -> Backlog:
-        """What an earlier mount has left.  Raises LocalError."""
+        """Return the queue that an earlier mount has left.  Raises LocalError."""
         try:
             line, _, data = self._path.read_bytes().partition(b"\n")
         except FileNotFoundError:
@@ -79,7 +79,7 @@ class JournalFile:
         return LocalError(f"{self._path} is damaged: remove it to do without the last changes of its mount")
 
     def _records(self, data: bytes) -> list[bytes]:
-        """All but a last one that was cut short, which nobody has relied on."""
+        """Return all records but a last one that was cut short, which nobody has relied on."""
         records, at = [], 0
         while at + _HEAD.size <= len(data):
             length, checksum = _HEAD.unpack_from(data, at)
@@ -140,7 +140,7 @@ class JournalFile:
         return fd
 
     def close(self, records: Sequence[bytes]) -> bool:
-        """Leave these records for the next mount, durably; whether the disk took them."""
+        """Leave these records for the next mount, durably.  Return whether the disk took them."""
         is_written = self.rewrite(records, seal=bool(records))
         if self._fd is not None:
             os.close(self._fd)

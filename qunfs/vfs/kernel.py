@@ -13,26 +13,26 @@ class Kernel:
     """What the file layer tells a kernel and asks of it.  This class stands for no kernel at all."""
 
     orders_writes: ClassVar[bool] = False
-    """Whether it keeps a file's writes apart from its truncations."""
+    """Whether the kernel keeps a file's writes apart from its truncations."""
 
     def waiting(self, _handle: Handle, /) -> AbstractContextManager[None]:
-        """Around a read, write or flush that may wait for servers."""
+        """Return a context for a read, write or flush that may wait for servers."""
         return _UNWATCHED
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
     def answered(self, _obj: int, _size: int, /) -> bool:
-        """It is given a file's attributes; whether it may keep them."""
+        """The kernel is given a file's attributes.  Return whether it may keep them."""
         return True
 
     def invalidate(self, obj: int, /) -> None:
-        """The attributes have changed without it."""
+        """The attributes have changed without the kernel."""
 
     def grew(self, obj: int, /) -> None:
-        """Local contents were found longer than it has been told."""
+        """Local contents were found longer than the kernel has been told."""
 
     def truncated(self, obj: int, size: int, /) -> None:
-        """Replicated contents have the size that it has asked for."""
+        """Replicated contents have the size that the kernel has asked for."""
 
     def forget(self, obj: int, /) -> None:
         """An object is removed and no longer in use."""
@@ -40,10 +40,10 @@ class Kernel:
     # --- writes -------------------------------------------------------------------------------------------------------
 
     def written(self, obj: int, end: int, /) -> None:
-        """It has written replicated contents up to an offset, by its own count."""
+        """The kernel has written replicated contents up to an offset, by its own count."""
 
     def misplaced(self, file: OpenFile, /) -> None:
-        """It has appended at another end than the true one."""
+        """The kernel has appended at another end than the true one."""
 
     # --- pages --------------------------------------------------------------------------------------------------------
 
@@ -51,10 +51,10 @@ class Kernel:
         """An open is about to succeed; StatusError refuses it."""
 
     def released(self, handle: Handle, /) -> None:
-        """A handle that it has had ends."""
+        """A handle that the kernel has had ends."""
 
     def followed(self, obj: int, version: Version, /) -> None:
         """The replicas have this version of replicated contents."""
 
     def committed(self, obj: int, version: Version, /) -> None:
-        """Its own writes have made this version."""
+        """The kernel's own writes have made this version."""

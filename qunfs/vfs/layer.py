@@ -24,11 +24,11 @@ from qunfs.vfs.files import Files, may_read, may_write
 from qunfs.vfs.local import LocalContents
 from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.power_cuts import forget_appends
 from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.roots import is_behind, is_replicated, may_be_outdated
 from qunfs.vfs.syncing import regularly
-from qunfs.vfs.tails import forget_appends
 from qunfs.vfs.write_errors import ALL, UNCOMMITTED, leave_refused
 
 log = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ class FileLayer:
         revalidate: bool = True,
         on_lost_writes: Callable[[], None] | None = None,
     ) -> None:
-        """``revalidate``: whether every open asks the service even when fresh attributes are cached.
+        """With ``revalidate`` every open asks the service, even when fresh attributes are cached.
 
         With ``on_lost_writes``, local contents are synced before the replicas hear of a greater size, and it is called
         if that fails.
@@ -93,7 +93,7 @@ class FileLayer:
         await self.notes.take_over()
 
     def statvfs(self) -> os.statvfs_result:
-        """The free space for contents."""
+        """Return the free space for contents."""
         local = self._store.statvfs()
         return local if self._replication is None else self._replication.statvfs(local)
 
@@ -112,9 +112,9 @@ class FileLayer:
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
-        ``looked_up``: this very open has just looked the name up, and the attributes that came with it will do.
-        ``fetched``: the caller uses the file, and has done what :meth:`fetch` does.
-        ``truncates``: whether that follows; None if it may, and then bad contents fail only reads and writes.
+        ``looked_up`` says that this very open has just looked the name up, so those attributes will do.
+        ``fetched`` says that the caller has pinned the file and called :meth:`fetch`.
+        ``truncates`` tells whether a truncation follows.  If it cannot tell, bad contents fail only reads and writes.
         ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
         """
         writing = flags & os.O_ACCMODE != os.O_RDONLY
@@ -162,7 +162,7 @@ class FileLayer:
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
     async def _find_contents(self, file: OpenFile, flags: int, truncates: Callable[[], bool | None]) -> nfsstat3 | None:
-        """Raise why they cannot be used, or return it if a truncation may follow.  Before a sure one, do not look."""
+        """Raise why the contents cannot be used.  If a truncation may follow, return that reason instead."""
         if file.known.size and not self._files.is_here(file.known) and truncates() is not False:
             return nfsstat3.NFS3ERR_REMOTE
         if file.known.size and flags & os.O_ACCMODE and not (file.local.loaded or is_replicated(file)) and truncates():
@@ -216,7 +216,7 @@ class FileLayer:
             await self._contents.fetch(file, credentials)
 
     def outdated(self, obj: int) -> OpenFile | None:
-        """The open file of an object if others may have changed its contents since it was last asked for."""
+        """Return the open file of an object if others may have changed its contents since it was last asked for."""
         file = self._files.find(obj)
         return file if file is not None and may_be_outdated(file, self._files) else None
 
@@ -245,7 +245,7 @@ class FileLayer:
     # --- contents -----------------------------------------------------------------------------------------------------
 
     def read(self, handle: Handle, offset: int, size: int) -> Coroutine[Any, Any, bytes]:
-        """Contents from an offset; short only at the end of the file."""
+        """Read contents from an offset.  The bytes are fewer only at the end of the file."""
         if handle.file.refusals:
             self._require_usable(handle)
         if self.locker is not None and handle.file.object in self.locker.keepers:
@@ -278,8 +278,8 @@ class FileLayer:
     ) -> int:
         """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next commit.
 
-        ``before`` is called when nothing can come between it and the write any more.  ``appends``: if not as the handle
-        was opened.  ``halved``: the rest of the same append may follow.  ``mapped``: these are pages of a mapping.
+        ``before`` is called when nothing can come between it and the write any more.  ``appends`` overrides the handle's
+        flag.  With ``halved`` the rest of the same append may follow.  With ``mapped`` the data are mapped pages.
         """
         discards = handle.file.discards
         if handle.file.refusals:

@@ -35,8 +35,8 @@ from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.power_cuts import note_append, note_overwrite
 from qunfs.vfs.recovery import Found, compare, size_of
-from qunfs.vfs.tails import note_append, note_overwrite
 from qunfs.vfs.write_errors import ON_DISK
 
 log = logging.getLogger(__name__)
@@ -74,7 +74,7 @@ class LocalContents(Contents):
     async def load(self, file: OpenFile, kept: int | None = None) -> None:
         """Look for the contents; if a crash left them different from the attribute object, have the two agree.
 
-        ``kept``: how much of them is wanted, if somebody is about to cut off the rest.
+        ``kept`` is how much of them is wanted, if somebody is about to cut off the rest.
         """
         if file.local.loaded and not file.local.mending:
             return
@@ -221,7 +221,7 @@ class LocalContents(Contents):
         return file.local.fd
 
     def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
-        """Open the contents, if there are any; EROFS if they still can only be read."""
+        """Open the contents, if there are any.  Raise EROFS if they still can only be read."""
         fd, found = self._open_contents(file)
         if (fd is None and file.local.reads_only) or (fd is not None and self._store.reads_only(fd)):
             if fd is not None:
@@ -307,7 +307,7 @@ class LocalContents(Contents):
                 mark_cut(fd)
                 file.local.cut = True
             if file.removed:
-                if fd is not None and size < before:  # a gathered removal may yet be lost
+                if fd is not None and size < before:  # a queued removal may yet be lost
                     mark(fd)
                     file.local.marked, file.local.cut = True, False
                 file.note_change(who, self._files.now_ns())
@@ -330,7 +330,7 @@ class LocalContents(Contents):
             await self._send_changes(file)
 
     def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
-        """Have contents as long as the attribute object says by now; if they cannot be, it must hear of it."""
+        """Have contents as long as the attribute object says by now.  If that fails, the file is dirty."""
         try:
             if size_of(fd) > size:  # learning the new size may have cut them
                 shorten(fd, file.object, size, file.known.ctime)
@@ -366,7 +366,7 @@ class LocalContents(Contents):
 
 
 def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | None) -> None:
-    """Refuse damaged contents with EIO, and close them.  ``kept``: as for :meth:`LocalContents.load`."""
+    """Refuse damaged contents with EIO, and close them.  :meth:`LocalContents.load` explains ``kept``."""
     if found is not Found.DAMAGED or (kept is not None and kept <= size_of(fd)):
         return
     if fd is None:

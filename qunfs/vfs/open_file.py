@@ -86,7 +86,7 @@ class Basis:
     committed: int = 0
     """The number of the last change before the uncommitted ones."""
     is_dropped: bool = False
-    """Whether these were, because somebody else had changed the file."""
+    """Whether the uncommitted changes were dropped, because somebody else had changed the file."""
 
 
 @dataclass(eq=False, slots=True)
@@ -95,10 +95,10 @@ class ReplicatedState:
 
     draft: Draft
     root_ctime: int | None = None
-    """The ctime at which the file had the draft's base; None until a root is known."""
+    """The file had the draft's base at this ctime.  It is None until a root is known."""
     basis: Basis | None = None
     rebases: int = 0
-    """Counts the changes that the kernel has had no part in."""
+    """This counts the changes that the kernel has had no part in."""
     sending: trio.Event | None = None
     """This is there while a commit with appends is under way, and is set when its outcome is known."""
     halved: trio.Event | None = None
@@ -117,7 +117,7 @@ class OpenFile:
 
     object: int
     attributes: fattr3 | None = None
-    """The newest attributes that the service gave; never None once a handle exists."""
+    """The newest attributes that the service gave.  They are never None once a handle exists."""
     users: int = 0
     """How many handles and requests use it."""
     handles: int = 0
@@ -137,7 +137,7 @@ class OpenFile:
     dirty: bool = False
     """Whether the contents have changes that the attribute object was not told about."""
     changes: int = 0
-    """Counts changes, so that a SETATTR can tell whether it covered them all."""
+    """This counts changes, so that a SETATTR can tell whether it covered them all."""
     mtime: int = 0
     """When the contents last changed, if dirty."""
     writer: Credentials = SUPERUSER
@@ -151,7 +151,7 @@ class OpenFile:
     synced: int = 0
     """The number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
-    """Handles that are of no use until the file is truncated, and why."""
+    """These handles give this error until the file is truncated."""
 
     local: LocalState = field(default_factory=LocalState)
     replicated: ReplicatedState | None = None
@@ -338,15 +338,15 @@ class Handle:
     file: OpenFile
     credentials: Credentials
     keeps_atime: bool = False
-    """Opened with O_NOATIME."""
+    """Whether it was opened with O_NOATIME."""
     thread: int = 0
     """Who opened it, and most likely waits for the pages of a mapping: their requests name nobody."""
     appends: bool = False
-    """Opened with O_APPEND."""
+    """Whether it was opened with O_APPEND."""
     can_map: bool = False
-    """Opened for reading and writing, as a mapping that writes needs it."""
+    """Whether it was opened for reading and writing, as a mapping that writes needs it."""
     writes: bool = True
-    """Opened for writing."""
+    """Whether it was opened for writing."""
     keeps_pages: bool = True
     """Whether what the kernel has cached of the contents is still good."""
     rebases: int = 0

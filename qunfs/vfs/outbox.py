@@ -3,33 +3,42 @@
 One that stays queued for long, or is found in a journal, has its blocks stored again: they may have been collected.
 """
 
+import contextlib
 import logging
 import math
+import secrets
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
+from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Vault
 from qunfs.delegation.backlog import Entry
 from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
 from qunfs.delegation.sender import DRAIN_S
 from qunfs.driver.holder import HoldingClient
 from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.calls import changes_of
+from qunfs.nfs.contents import CONTENTSres, new_root
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.contents import FRESH_NS
-from qunfs.protocol.model.errors import QunfsError
-from qunfs.protocol.model.operation import Answer, Call, Credentials
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
+from qunfs.protocol.model.operation import Answer, Call, Credentials, Operation
+from qunfs.protocol.model.packing import pack
+from qunfs.vfs import pauses
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.repeating import Repeating
 
 log = logging.getLogger(__name__)
 
 CARRIED_MAX: Final = 4 << 20
-"""Bytes of blocks in the queue: less than the block servers let a client overdraw."""
+"""The queue holds at most so many bytes of blocks, which is less than the block servers let a client overdraw."""
 _CARRIED_MIN: Final = 256 << 10
-"""So much is allowed however slow they have been."""
+"""The queue may hold so much however slow the block servers have been."""
 _SPACE_MIN: Final = 16 * CARRIED_MAX
-"""With less, or if too few servers tell, programs wait for their blocks and so hear what becomes of them."""
+"""With less space, or if too few servers tell, programs wait for their blocks and so hear what becomes of them."""
 TOGETHER_S: Final = 0.01
 """How long blocks wait for others, with which they share a sync."""
 _LOOK_S: Final = 1.0
@@ -40,7 +49,7 @@ class NotQueued(Exception):
 
 
 class Outbox:
-    """Of a mount with replicated contents.  :meth:`run` must go on for as long as its queue is sent."""
+    """This stores the blocks of a mount's queued commits.  :meth:`run` must go on for as long as the queue is sent."""
 
     def __init__(
         self, client: HoldingClient, vault: Vault, space: Callable[[], float], grace_s: Callable[[], float]
@@ -49,14 +58,14 @@ class Outbox:
         self._servers, self._space, self._grace_s = vault.servers, space, grace_s
         self._repeating = Repeating(client, vault)
         self._allowed: float = _CARRIED_MIN
-        """What the block servers take well within a recall, by the last time."""
+        """The block servers take so many bytes well within a recall, judging by the last time."""
         self.refusals: Final[dict[int, tuple[Credentials, Exception]]] = {}
-        """By file, whose blocks could not be stored and why, until somebody takes note of it."""
+        """For each file whose blocks could not be stored, the writer and the error wait here for the file layer."""
         self._has_work, self._is_awaited = trio.Event(), trio.Event()
         self._holder.on_awaited = self._hurry
 
     def has_room(self, size: int) -> bool:
-        """For a commit with about so many bytes of blocks."""
+        """Whether a commit with about so many bytes of blocks may be queued."""
         return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
 
     def is_crowded(self, size: int) -> bool:
@@ -66,7 +75,7 @@ class Outbox:
         return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
 
     def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
-        """Its answer.  ``appended``: the sealed bytes of one that only appends.  Raises NotQueued."""
+        """Queue a commit and return its answer, or raise NotQueued.  ``appended`` are the sealed bytes of an append."""
         has_room = self.has_room(sum(map(len, blocks.values())))
         answer = self._client.gather_commit(commit, blocks, appended) if has_room else None
         if answer is None:
@@ -75,7 +84,7 @@ class Outbox:
         return answer
 
     def find(self, name: bytes) -> bytes | None:
-        """A sealed block that the servers may not have yet."""
+        """Return a sealed block from the queue, which the servers may not have yet."""
         if self._holder.backlog.carried:
             for entry in self._holder.backlog.entries:
                 if entry.blocks is not None and name in entry.blocks:
@@ -83,7 +92,7 @@ class Outbox:
         return None
 
     def has_appends(self, obj: int) -> bool:
-        """Whether a file has some in the queue, where they can still move."""
+        """Whether a file has appends in the queue, where they can still move."""
         backlog = self._holder.backlog
         return obj in backlog.last_of and any(entry.appended and entry.member.home == obj for entry in backlog.entries)
 
@@ -96,7 +105,7 @@ class Outbox:
             self._is_awaited.set()
 
     async def run(self, scope: trio.CancelScope, delay_s: float) -> None:
-        """Until the scope is cancelled.  Blocks wait so long for others, unless somebody waits for them."""
+        """Store blocks until the scope is cancelled.  They wait ``delay_s`` for others, unless somebody waits."""
         self._holder.sender.on_overtaken = self._wake
         with scope:
             await self._run(delay_s)
@@ -123,7 +132,7 @@ class Outbox:
             self._give_up(entry, error)
 
     def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
-        """All that are held then."""
+        """Hold back commits whose blocks were stored too long ago, and return all that wait for their blocks."""
         self._holder.fresh_ns = min(FRESH_NS, int(self._grace_s() / 3 * 1e9))
         self._holder.wall_ns = WALL.now()
         for entry in commits:
@@ -174,3 +183,71 @@ class Queuing:
 
     async def query(self, *_: Call) -> list[Answer]:
         raise NotQueued
+
+
+async def ask_for_root(service: MetadataService, obj: int, who: Credentials) -> CONTENTSres:
+    """Ask for a root, in the owner's name if need be: a descriptor outlasts a chmod, and writers need old blocks."""
+    result = await service.contents(who, obj)
+    seen = result.obj_attributes
+    if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
+        with contextlib.suppress(OperationRefused):  # this client may not act for the owner
+            return await service.contents(Credentials(seen.uid, seen.gid), obj)
+    return result
+
+
+class _Ahead:
+    """An update core whose calls pass the queue."""
+
+    def __init__(self, client: HoldingClient) -> None:
+        self._client = client
+
+    async def update(self, call: Call) -> bytes:
+        answer: bytes = await self._client.ahead(call)
+        return answer
+
+    async def query(self, *calls: Call) -> list[Answer]:
+        return [answer for call in calls for answer in await self._client.ahead(call)]
+
+
+class Repeating:
+    """This lays a queued append that others have overtaken over the file's present end.  It stays first in the queue.
+
+    Only a refusal leads here, and the new commit is journaled and sent like any other.  So an append arrives once.
+    """
+
+    def __init__(self, client: HoldingClient, vault: Vault) -> None:
+        self._holder, self._vault = client.holder, vault
+        self._service = MetadataService(_Ahead(client), 1, secrets.randbits)  # it makes no ids
+        self._number, self._lost, self._began = -1, 0, 0.0
+        """These are the entry at hand, the attempts that it had lost before the last, and when that one began."""
+
+    async def repeat(self, entry: Entry, now_ns: int) -> None:
+        """Replace the first entry by one that is held for its blocks.  Raises OSError and QunfsError."""
+        old, backlog = entry.member, self._holder.backlog
+        self._number, self._lost = backlog.done, self._lost + 1 if self._number == backlog.done else 0
+        if self._lost >= pauses.ATTEMPTS:
+            raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+        attempt_s = trio.current_time() - self._began
+        await pauses.after_losing(self._service, old.credentials, old.home, self._lost, attempt_s)
+        self._began = trio.current_time()
+        status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
+        if status is not nfsstat3.NFS3_OK or attributes is None:
+            raise StatusError(status)
+        draft = Draft(self._vault)
+        draft.begin_at(Version(root, attributes.size))
+        draft.append(self._vault.seal.open(entry.appended))
+        version, batch = await draft.seal()
+        changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
+        argument = pack((changes, None, *draft.base, *new_root(draft.more_holes, version.root, now_ns)))
+        new = Operation(
+            old.objects,
+            old.types,
+            old.method,
+            old.version,
+            argument,
+            old.credentials,
+            now_ns,
+            old.home,
+            lease=old.lease,
+        )
+        backlog.repeat(new, batch.sealed)

@@ -1,6 +1,6 @@
 """A commit that has lost must read and store before it tries again, so it never overtakes a busy writer.
 
-So it leaves a note with the file that asks for a pause.  Whoever commits next finds that in the answer.
+It therefore leaves a note with the file that asks for a pause.  Whoever commits next finds that in the answer.
 """
 
 from contextlib import suppress
@@ -16,15 +16,15 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import may_give_up
 
 ATTEMPTS: Final = 1024
-"""Of one commit.  Each lost one means that another client has committed, but that client may be malevolent."""
+"""A commit gives up after so many.  Each is lost to another client's commit, perhaps a malevolent one."""
 _PATIENCE: Final = 4
-"""Attempts that a commit loses before it asks."""
+"""A commit asks for a pause after it has lost so many attempts."""
 _WISHED_ATTEMPTS: Final = 4
-"""For how many it asks."""
+"""The pause is long enough for so many attempts."""
 
 
 async def after_losing(service: MetadataService, who: Credentials, obj: int, lost: int, attempt_s: float) -> None:
-    """``lost`` counts the attempts before this one."""
+    """Ask for a pause if it is time to.  ``lost`` counts the attempts before this one."""
     if lost + 1 >= _PATIENCE:
         await service.note(who, obj, pause_ms=_wish_ms(attempt_s))
 

@@ -1,13 +1,18 @@
 """``FOLDER/power.json``: whether the disk of a contents folder has lost power, and which writes that can have cost.
 
-A running mount keeps there since when it has unsynced writes, and in which cache they are.  Who finds that note, and
-another cache, knows that they may be lost.  Files are compared with the replicas only when they are used, so the spans
-of time are kept.
+A running mount keeps there since when it has unsynced writes, and in which cache they are.  Whoever finds that note
+and another cache knows that they may be lost.  Files are compared with the replicas only when they are used, so the
+spans of time are kept.
+
+A cut can also leave zeros in the place of appended bytes.  For an append to a block that is on the disk already, ext4
+saves the new size with its next commit, and the bytes up to half a minute later.  So such an append leaves a *witness*
+in an extended attribute, which is saved with the size: where the unsynced end begins, and a place in it without a zero.
 """
 
 import json
 import logging
 import os
+import struct
 import time
 import uuid
 from contextlib import suppress
@@ -15,6 +20,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
+from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3
 
 log = logging.getLogger(__name__)
@@ -24,11 +30,17 @@ _FORMAT: Final = 1
 _SPANS_MAX: Final = 64
 _OPEN_END: Final = (1 << 63) - 1
 _RENAMING_NS: Final = 60_000_000_000
-"""Between writing the note and giving it its name, at most."""
+"""At most this passes between writing the note and giving it its name."""
+
+_WITNESS_NAME: Final = "user.tail"
+_WITNESS: Final = struct.Struct(">IqQH")
+"""A witness has the object's low bits, the time, the beginning and the place behind that.  It must fit an inode."""
+_LOW: Final = 0xFFFFFFFF
+_BLOCK: Final = 4096
 
 
 class Span(NamedTuple):
-    """Of a cut, in nanoseconds."""
+    """The times around a power cut, in nanoseconds."""
 
     since: int
     """When all was last synced."""
@@ -44,12 +56,12 @@ class Span(NamedTuple):
 
 
 def boot_id() -> str:
-    """Changes when the machine restarts."""
+    """Return a UUID that changes when the machine restarts."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def _cache_id(folder: Path) -> str:
-    """A UUID that stays the same for as long as the kernel remembers what was written to a folder and not synced.
+    """Return a UUID that stays the same for as long as the kernel remembers a folder's unsynced writes.
 
     A disk can lose power without its machine.  Then it is mounted anew, for which ext4, XFS and F2FS make a new
     directory in /sys/fs.  Unlike the id of a mount, that is the same in every container.
@@ -72,7 +84,7 @@ def is_copy(folder: Path) -> bool:
 
 
 class PowerCuts:
-    """Those of a folder whose lock the caller holds."""
+    """The power cuts of a folder whose lock the caller holds."""
 
     def __init__(self, folder: Path) -> None:
         self._path, self._cache = folder / NAME, _cache_id(folder)
@@ -104,7 +116,7 @@ class PowerCuts:
         self.spans = spans[-_SPANS_MAX:]
 
     def note(self, since: int | None) -> None:
-        """Writes from this time on may be unsynced; None: none are, and the mount ends.  Raises OSError."""
+        """Note that writes from this time on may be unsynced, or with None that the mount ends.  Raises OSError."""
         self.spans = [span.ended() for span in self.spans]
         with replacing(self._path, "draft") as draft:
             draft.unlink(missing_ok=True)
@@ -117,7 +129,7 @@ class PowerCuts:
         sync_directory(self._path.parent)
 
     def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[Span]:
-        """The cuts shortly before which a file was changed, and since which its contents have been left alone.
+        """Return the cuts shortly before which a file was changed, and since which its contents were left alone.
 
         A rename moves the ctime out of the span and utimes(2) the mtime, so any of the times will do.
         """
@@ -129,3 +141,36 @@ class PowerCuts:
             and (contents is None or contents.st_ctime_ns < span.until)
             and any(span.since <= each < span.until for each in times)
         ]
+
+
+def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
+    """Data was written below the end.  Zeros at the witness's place would pass for lost bytes."""
+    if offset + len(data) > end - _BLOCK and 0 in data[max(end - _BLOCK - offset, 0) : end - offset]:
+        forget_appends(fd)
+
+
+def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
+    """Data was appended at an offset; the file was ``start`` bytes long when it was last synced."""
+    room = start + -start % _BLOCK - offset
+    if room > 0 and offset >= start and (length := len(bytes(data[:room]).rstrip(b"\0"))):
+        with suppress(OSError):
+            os.setxattr(fd, _WITNESS_NAME, _WITNESS.pack(obj & _LOW, WALL.now(), start, offset + length - 1 - start))
+
+
+def forget_appends(fd: int) -> None:
+    """Remove the witness, because the contents are about to be shortened."""
+    with suppress(OSError):
+        os.removexattr(fd, _WITNESS_NAME)
+
+
+def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
+    """Return the size of contents without the zeros that a cut has left in the place of an append."""
+    try:
+        owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _WITNESS_NAME))
+    except (OSError, struct.error):
+        return size
+    is_in_last_block = owner == obj & _LOW and place < size - start < _BLOCK
+    if not (is_in_last_block and any(span.since <= when < span.until for span in cuts.spans)):
+        return size
+    length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
+    return start + length if length <= place else size

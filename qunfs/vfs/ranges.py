@@ -24,7 +24,7 @@ from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.roots import is_replicated, root_ctime
 
 COPIED_MAX: Final = 64 * 1024 * 1024
-"""Bytes of data after which a copy returns, so that its program gets its signals."""
+"""A copy returns after so many bytes of data, so that its program gets its signals."""
 _STEP_BYTES: Final = 4 * BLOCK_BYTES
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -39,7 +39,7 @@ class Mode(IntFlag):
 
 
 class Ranges:
-    """Methods raise StatusError and OSError."""
+    """The calls on ranges for one mount.  They raise StatusError and OSError."""
 
     def __init__(self, layer: FileLayer, files: Files) -> None:
         self._layer, self._files = layer, files
@@ -47,7 +47,7 @@ class Ranges:
     # --- finding holes ------------------------------------------------------------------------------------------------
 
     async def seek(self, handle: Handle, offset: int, *, hole: bool) -> int | None:
-        """Where the next hole or the next data begins; None if only the end of the file comes."""
+        """Return where the next hole or the next data begins, or None if only the end of the file comes."""
         file = handle.file
         if self._layer.outdated(file.object):
             await self._refresh(handle)
@@ -61,7 +61,7 @@ class Ranges:
         return None
 
     async def _refresh(self, handle: Handle) -> None:
-        """Another mount may have filled what looks like a hole here."""
+        """Fetch the present root, since another mount may have filled what looks like a hole here."""
         try:
             if is_replicated(handle.file):
                 with self._files.kernel.waiting(handle):
@@ -72,7 +72,7 @@ class Ranges:
             self._files.removed_elsewhere(handle.file)
 
     async def _first_data(self, handle: Handle, start: int, end: int) -> range:
-        """The first run of data in a range; at its end, and empty, if there is none.  In doubt, all is data."""
+        """Return the first run of data in a range, or an empty one at its end.  In doubt, all is data."""
         file = handle.file
         self._files.require_here(file)
         if not is_replicated(file):
@@ -89,7 +89,7 @@ class Ranges:
     # --- changing -----------------------------------------------------------------------------------------------------
 
     async def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> None:
-        """fallocate(2).  Block servers set nothing aside, so to reserve is only to check that they have the space."""
+        """Serve fallocate(2).  Block servers set nothing aside, so to reserve is only to check their space."""
         file, action, end = handle.file, mode & ~int(Mode.KEEP_SIZE), offset + length
         if action not in (0, Mode.PUNCH_HOLE, Mode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
@@ -121,7 +121,7 @@ class Ranges:
             await trio.lowlevel.checkpoint()  # more is likely to follow, and other requests must not wait for all
 
     async def copy(self, source: Handle, offset: int, target: Handle, target_offset: int, length: int) -> int:
-        """copy_file_range(2), which keeps holes: how many bytes it has copied.  It fails only if that is none."""
+        """Serve copy_file_range(2), and keep holes.  Return how many bytes are copied, and fail only if none is."""
         if self._layer.outdated(source.file.object):
             await self._refresh(source)
         done, end, shift, left = offset, min(offset + length, source.file.size), target_offset - offset, COPIED_MAX

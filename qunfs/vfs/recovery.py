@@ -7,10 +7,10 @@ from typing import Final
 
 from qunfs.nfs.types import fattr3
 from qunfs.vfs.contents import ContentStore, end_of, is_cut, is_marked, read_stamp
-from qunfs.vfs.tails import true_size
+from qunfs.vfs.power_cuts import true_size
 
 _TICK_NS: Final = 10_000_000
-"""How far the time of a write on the disk may be ahead of that in its report."""
+"""How far the time of a write on the disk may be ahead of that in its commit."""
 
 
 class Found(Enum):
@@ -28,7 +28,7 @@ class Found(Enum):
 
 
 def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, int]:
-    """How contents are, and how many of their bytes count.  No mount is changing them; ``fd`` is None for none."""
+    """Return how contents are and how many of their bytes count.  Nobody is changing them.  Missing ones have no fd."""
     if fd is None:
         if told.size == 0:
             return Found.AS_TOLD, 0
@@ -62,7 +62,7 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, i
 
 
 def as_left(store: ContentStore, told: fattr3) -> fattr3:
-    """Attributes with the size that a power cut has left: programs must not plan with more before they open a file."""
+    """Return attributes with the size that a power cut has left, so that no program plans with more."""
     if not told.size or told.store != store.identity or not store.cuts.striking(told):
         return told
     fd = None

@@ -22,20 +22,19 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.local import name_contents
 from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import Replication, Space
 from qunfs.vfs.roots import Roots, is_behind, is_replicated, root_ctime
-from qunfs.vfs.space import Space
 
 log = logging.getLogger(__name__)
 
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
-"""Uncommitted bytes of one file; the next write commits them first."""
+"""Once a file has so many uncommitted bytes, the next write commits them first."""
 _HALVED_FACTOR: Final = 4
 """How much more a file may hold so that an append stays whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
-"""The same for all files together."""
+"""All files together may have so many uncommitted bytes."""
 SIZE_MAX: Final = 1 << 50
-"""Of a file: four levels of nodes."""
+"""A file of this size has four levels of nodes."""
 WRITE_BACK_S: Final = 10.0
 """How often files that stay open are committed."""
 _RENEWALS: Final = 3
@@ -69,7 +68,7 @@ class ReplicatedContents(Contents):
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
-        """At most what the drafts hold; counted anew when it seems too much."""
+        """The drafts hold at most this.  It is counted anew when it seems too much."""
         replication.nursery.start_soon(self._write_back)
         replication.nursery.start_soon(self._keep_removed, replication)
 
@@ -200,7 +199,7 @@ class ReplicatedContents(Contents):
                         await self.commit(file)
 
     async def _keep_removed(self, replication: Replication) -> None:
-        """The collector knows nothing of files that are removed and still open."""
+        """Store the blocks of removed open files again and again, since the collector knows nothing of those."""
         began = trio.current_time()
         while True:
             due = began + replication.grace_s() / _RENEWALS
@@ -287,7 +286,7 @@ class ReplicatedContents(Contents):
 
 
 async def _store_removed(file: OpenFile, draft: Draft, size: int) -> None:
-    """A file without a name has its root here alone."""
+    """Store the draft of a file without a name, which has its root here alone."""
     used = min(size, file.known.used + draft.weight)
     draft.begin_at(await draft.store(size))
     file.set_attributes(file.known._replace(size=size, used=used))

@@ -20,28 +20,28 @@ log = logging.getLogger(__name__)
 CHECKPOINT_S: Final = 30.0
 """How often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
 _ONE_BY_ONE_MAX: Final = 32
-"""For more files and folders the whole file system is synced, which also waits for what others have written there."""
+"""For more files and folders the whole file system is synced, which also waits for what others write there."""
 _CHOSEN_MAX: Final = 1024
-"""Of more, all are synced once: choosing among them would take long at every call."""
+"""If more parts are unsynced, all are synced at once: choosing among them would take long at every call."""
 _REST_S: Final = 0.02
-"""Between two rounds of files that are synced soon, so that a loop of rewrites does not keep the disk busy."""
+"""This passes between two rounds of early syncs, so that a loop of rewrites does not keep the disk busy."""
 
 Part = int | str
-"""The contents of an object, or the path of a directory."""
+"""A part is the contents of an object, or the path of a directory."""
 
 
 class Syncing:
-    """Of one folder.  ``path_of`` tells where the contents of an object are."""
+    """The unsynced parts of one folder.  ``path_of`` tells where the contents of an object are."""
 
     def __init__(self, folder: Path, path_of: Callable[[int], str], cuts: PowerCuts) -> None:
         self._folder, self._path_of, self._cuts = folder, path_of, cuts
         self._round = 0
         self._unsynced: dict[Part, int] = {}
-        """With the round of its last change.  Each sync begins a new round, and so knows what it has covered."""
+        """Each has the round of its last change.  A sync begins a new round, and so knows what it has covered."""
         self.failed: Final[set[int]] = set()
-        """Objects of which the disk has lost writes, until write_errors.py has taken them out."""
+        """The disk has lost writes of these objects.  write_errors.py takes them out."""
         self.ends: Final[dict[Part, int]] = {}
-        """Of contents that have been appended to since their last sync, the size that they had then."""
+        """Contents that have been appended to since their last sync had this size then."""
         self._soon: set[int] = set()
         self._woken = trio.Event()
 

@@ -21,8 +21,8 @@ from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.loss_notes import Unsaved
 from qunfs.vfs.replication import Replication
-from qunfs.vfs.unsaved import Unsaved
 from tests.fuse.namespace import new_core
 
 SEAL = Seal(bytes(range(32)))

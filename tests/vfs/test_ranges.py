@@ -14,9 +14,8 @@ from qunfs.blocks.names import BLOCK_BYTES, NAME_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs import ranges
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.power_cuts import Span
+from qunfs.vfs.power_cuts import Span, true_size
 from qunfs.vfs.ranges import Mode, Ranges
-from qunfs.vfs.tails import true_size
 from tests.contents.conftest import ALICE
 
 PUNCH = Mode.PUNCH_HOLE | Mode.KEEP_SIZE

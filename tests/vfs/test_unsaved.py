@@ -11,8 +11,8 @@ import trio
 from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.vfs import loss_notes, unsaved
-from qunfs.vfs.unsaved import Unsaved
+from qunfs.vfs import loss_notes
+from qunfs.vfs.loss_notes import Unsaved
 from tests.contents import machines
 from tests.contents.conftest import ALICE, SUPERUSER
 from tests.fuse.conftest import refused
@@ -137,9 +137,9 @@ def test_places_are_used_again_and_the_list_grows_beyond_the_reserved_ones(tmp_p
 def test_the_format_stays_and_ends_with_the_machine_s_run(tmp_path, monkeypatch):
     line = b"qunfs unsaved 1 a-boot".ljust(63) + b"\n"
     (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 000003e8 000003e8 00"))
-    monkeypatch.setattr(unsaved, "boot_id", lambda: "a-boot")
+    monkeypatch.setattr(loss_notes, "boot_id", lambda: "a-boot")
     assert Unsaved(tmp_path).left == {7: ALICE}
-    monkeypatch.setattr(unsaved, "boot_id", lambda: "another")
+    monkeypatch.setattr(loss_notes, "boot_id", lambda: "another")
     assert Unsaved(tmp_path).left == {}
 
 
