@@ -1,1 +1,1 @@
-"""Locks that hold across the cluster (docs/internals/locks.md).  No I/O, no clock and no scheduler of its own."""
+"""These locks hold across the cluster (docs/internals/locks.md).  The package has no I/O, clock or scheduler."""

@@ -1,4 +1,4 @@
-"""Listening to a client's bell, and how long its claims can be relied on."""
+"""A locker listens to its client's bell, to learn that others ask for its claims."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -9,36 +9,39 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 RELY_S: Final = 15.0
-"""From sending an operation that has shown no question without an answer."""
+"""A claim is relied on for so long after sending an operation that has shown no unanswered question."""
 LISTEN_S: Final = 0.2
 EAGER_S: Final = 0.02
 EAGER_FOR_S: Final = 1.0
-"""After a ring the bell is queried more often: more are likely to follow."""
+"""For so long after a ring the bell is queried more often, because more rings are likely to follow."""
 _NOTHING_HEARD: Final = -1
 
 
 class Bell:
-    """Of one locker.  ``rung`` is told the files, and whether those are all, before :attr:`heard` moves on."""
+    """One locker listens through this.
+
+    It calls ``rung`` with the files that were asked for, and with whether those are all, before :attr:`heard` moves on.
+    """
 
     def __init__(self, claims: Claims, runtime: Runtime, rung: Callable[[Sequence[int], bool], None]) -> None:
         self._claims, self._runtime, self._rung = claims, runtime, rung
         self.heard = LONG_AGO
-        """All rings from before this have been told."""
+        """All rings from before this moment have been passed to ``rung``."""
         self.revoked = 0
-        """At least so many claims of its client have been."""
+        """At least so many claims of this client have been revoked."""
         self._total = _NOTHING_HEARD
         self._eager_until = 0.0
         self._is_listening = False
         self._who = Credentials(0, 0)
 
     def listen(self, who: Credentials, is_needed: Callable[[], bool]) -> None:
-        """To be called before a claim is made.  ``is_needed`` is true as long as there may be one."""
+        """Start listening, before a claim is made.  ``is_needed`` is true as long as there may be a claim."""
         if not self._is_listening:
             self._is_listening, self._who = True, who
             self._runtime.spawn(lambda: self._listen(is_needed))
 
     def vouch(self, who: Credentials) -> None:
-        """The replicas let this client act for a user."""
+        """Query the bell in the name of this user, for whom the replicas have let this client act."""
         self._who = who
 
     async def _listen(self, is_needed: Callable[[], bool]) -> None:
@@ -53,7 +56,10 @@ class Bell:
         self._is_listening = False
 
     async def catch_up(self) -> None:
-        """Hear the bell unless that was done lately.  An old count of revocations would spoil guards."""
+        """Query the bell unless that was done lately.
+
+        With an old count of revocations, replicas could refuse queued updates needlessly.
+        """
         if not self.heard.is_within(RELY_S, self._runtime.now()):
             await self.hear()
 
@@ -68,5 +74,5 @@ class Bell:
         self._renew(sent)
 
     def _renew(self, sent: Moment) -> None:
-        """From when the query was sent: its answer may be older than a ring."""
+        """Count from when the query was sent, because a ring may have come while the answer was on its way."""
         self.heard = max(self.heard, sent)

@@ -113,7 +113,7 @@ class Claims:
             return _view(split_report(await self._core.update(call))[0])
 
         view = await send(who)
-        with contextlib.suppress(OperationRefused):  # this client may not act for them
+        with contextlib.suppress(OperationRefused):  # This client may not act for the owner or for root.
             if view.status is nfsstat3.NFS3ERR_ACCES:
                 view = await send(Credentials(*ACCESS.unpack(view.access)[:2]))
             if view.status is nfsstat3.NFS3ERR_ACCES:

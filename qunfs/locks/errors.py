@@ -1,4 +1,4 @@
-"""How locks are refused.  Each error is an OSError with the number that a program gets."""
+"""These errors refuse a lock.  Each is an OSError with the number that a program gets."""
 
 import errno
 

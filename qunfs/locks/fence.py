@@ -1,4 +1,4 @@
-"""The update core as a front end with locks uses it: no change is made, or acknowledged, under a lock that is lost."""
+"""The fence stands before the update core, so that no change is made or acknowledged under a lost lock."""
 
 import dataclasses
 from collections.abc import Coroutine
@@ -18,15 +18,15 @@ from qunfs.protocol.model.packing import pack
 
 @dataclasses.dataclass(eq=False, slots=True)
 class _Flight:
-    """An update under way."""
+    """A flight is an update that is under way."""
 
     call: Call
     is_lost: bool = False
-    """Whether its user has lost a lock meanwhile, which may be unlocked by now."""
+    """This is true if the update's user has lost a lock meanwhile, even one that is unlocked by now."""
 
 
 class Fence:
-    """Implements QueryUpdate.  As long as nothing is locked, it hands on the core's own coroutines."""
+    """The fence implements QueryUpdate.  While nothing is locked, it returns the core's own coroutines."""
 
     def __init__(self, core: QueryUpdate, locker: Locker) -> None:
         self._core, self._locker = core, locker
@@ -37,7 +37,10 @@ class Fence:
         return self._core.query(*calls)
 
     def update(self, call: Call) -> Coroutine[Any, Any, bytes]:
-        """Raises LockLost too.  An update of another file that was under way may have taken effect then."""
+        """Send an update, or raise LockLost.
+
+        An update of a file other than the locked one may have taken effect all the same.
+        """
         return self._guarded(call) if self._locker.keepers else self._core.update(call)
 
     def _lost(self, locks: list[Lock]) -> None:
@@ -65,12 +68,15 @@ class Fence:
             if answer != NO_CLAIM:
                 await self._admit(flight)
                 return answer
-            if self._name_for(call) == name:  # or else it was given back meanwhile
+            if self._name_for(call) == name:  # Otherwise the claim was given back meanwhile.
                 self._locker.keepers[call.home].lose()
                 raise LockLost
 
     def _held_back(self, flight: _Flight) -> Call:
-        """It names no claim, so the core must not try it again after an outage, nor queue it without a guard."""
+        """Add conditions to a call that names no claim.
+
+        The core then neither repeats it while a lock is in doubt, nor queues it without a guard.
+        """
         locker, call, uid = self._locker, flight.call, flight.call.credentials.uid
 
         def is_admitted() -> bool:
@@ -92,7 +98,10 @@ class Fence:
 
 
 def _changes_contents(call: Call) -> bool:
-    """A SETATTR that reports writes to local contents does not: they are in the folder already."""
+    """Return whether a call changes contents.
+
+    The commit of local contents does not, because its bytes are in the folder already.
+    """
     if call.method != SETATTR:
         return call.method in FENCED
     _, _, _, size, _, _, wrote, *_ = msgpack.unpackb(call.argument)[0]

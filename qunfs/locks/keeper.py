@@ -1,8 +1,8 @@
-"""One locker's claim on one file, and the task that keeps it in step with the table (docs/internals/locks.md).
+"""A keeper holds one locker's claim on one file, and keeps it in step with the locks (docs/internals/locks.md).
 
-Only this task speaks to the replicas about the file, one operation at a time.  A locker is *alone* while its claim is
-everything and nobody has asked: it grants whatever its table allows.  Otherwise it grants by itself only what its
-owners hold already.  So a claim that was made of the table at some moment covers the table until the next one is.
+Only the keeper's task speaks to the replicas about the file, one operation at a time.  A locker is *alone* while its
+claim is everything and nobody has asked.  It then grants whatever its table allows.  Otherwise it grants without the
+replicas only what its owners hold already.  So each published claim covers the table until the next is published.
 """
 
 import contextlib
@@ -26,11 +26,11 @@ from qunfs.protocol.model.operation import Credentials
 IDLE_S: Final = 60.0
 """A claim that has served no lock for so long is given back."""
 LINGER_S: Final = IDLE_S / 4
-"""How long an empty claim keeps a nameless file lockable, for programs that opened it just before its removal."""
+"""An empty claim keeps a nameless file lockable for so long, for programs that opened it just before its removal."""
 COMPANY_S: Final = 2.0
-"""How long after meeting another locker one claims only what is needed."""
+"""For so long after meeting another locker, a keeper claims only what it needs."""
 BUSY_S: Final = 2.0
-"""How often a holder answers that is busy committing or refreshing."""
+"""A holder that is busy committing or refreshing answers questions at this interval."""
 POLL_FIRST_S: Final = 0.002
 POLL_MAX_S: Final = 0.1
 RETRY_S: Final = 1.0
@@ -44,31 +44,31 @@ _REFUSALS: Final = {
 
 
 class Keeper:
-    """Lives as long as the file has a claim, a lock or a request here."""
+    """A keeper lives as long as its file has a claim, a lock or a request here."""
 
     def __init__(self, obj: int, shared: Shared, who: Credentials) -> None:
         self.obj: Final = obj
         self.table: Final = Table()
         self.claim: Claim | None = None
-        """As the replicas have last shown it."""
+        """This is the claim as the replicas have last shown it."""
         self.users: set[int] = set()
-        """Who may have written under it since it was last settled."""
+        """These users may have written under the claim since their writes were last committed for others."""
         self.unclosed: Final[dict[int, int]] = {}
-        """The other files that they have written under it and that are still open, with their writers."""
+        """This maps the other files that were written under the claim, and are still open, to their writers."""
         self.losers: set[int] = set()
-        """Whose writes are being discarded."""
+        """The writes of these users are being discarded."""
         self._shared, self._runtime, self._who = shared, shared.runtime, who
         self._vouched = who
-        """The last user for whom the replicas have let this client act."""
+        """This is the last user for whom the replicas have let this client act."""
         self._claims = shared.claims
         self._rivals = Rivals(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
-        """Of the claim: spans that owners have had their turn with."""
+        """Owners here have had their turn with these spans of the claim."""
         self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
         self._discards = 0
-        """How many are due."""
+        """So many discards are due."""
         self._reliance = Reliance(shared.bell, self._runtime.now())
         self._used, self._company = self._runtime.now().monotonic, -math.inf
         self._poll_s = POLL_FIRST_S
@@ -84,7 +84,10 @@ class Keeper:
         self.changed()
 
     def take_at_once(self, lock: Lock, who: Credentials) -> bool:
-        """What :meth:`add` comes to if all is quiet; otherwise False.  The lock has its user already."""
+        """Grant a lock if this locker is alone and nothing is pending; otherwise return False.
+
+        The caller has set the lock's user.
+        """
         table, now = self.table, self._runtime.now()
         if not self._is_quiet() or not self._reliance.holds(now) or (table.held and table.obstacle(lock) is not None):
             return False
@@ -105,7 +108,7 @@ class Keeper:
         return self._is_alone and not (self._discards or table.requests or table.offers or table.lost)
 
     def changed(self) -> None:
-        """After any change of the table."""
+        """Serve the requests that a change of the table lets through, and have the claim brought up to date."""
         now = self._runtime.now()
         self._used = now.monotonic
         if self.table.requests:
@@ -117,13 +120,13 @@ class Keeper:
         self._wake.set()
 
     def ring(self) -> None:
-        """Somebody may have asked since the bell was last heard."""
+        """Look at the claim, because somebody may have asked for it."""
         self._reliance.ring()
         self._shared.troubled.add(self.obj)
         self.wake()
 
     def is_reliable(self, now: Moment) -> bool:
-        """Whether no correct client can have revoked the claim."""
+        """Return whether it is certain that no correct client has revoked the claim."""
         return self._reliance.holds(now)
 
     def is_troubled(self) -> bool:
@@ -136,11 +139,17 @@ class Keeper:
         return any(lock.uid == uid for lock in self.table.held)
 
     def binds(self, uid: int) -> bool:
-        """Whether a user's changes depend on the claim.  Unlocking commits no other file, so that may be afterwards."""
+        """Return whether a user's changes depend on the claim.
+
+        They may after the unlock too, because that commits only the locked file.
+        """
         return self.has_lock_of(uid) or uid in self.unclosed.values()
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Pages of a mapping do not say when they were written: it may have been under any lock of their user."""
+        """Count the pages of a mapping as written under this claim if their user has used it.
+
+        Pages do not say when they were written.
+        """
         if uid not in self.users or obj == self.obj:
             return
         if self.is_discarding() and not self._spares_file:
@@ -149,17 +158,17 @@ class Keeper:
             self.unclosed[obj] = uid
 
     def forbids(self, uid: int, obj: int) -> bool:
-        """Whether a loss keeps a user from changing an object."""
+        """Return whether a lost lock keeps a user from changing an object."""
         if uid in self.losers or (obj == self.obj and self.is_discarding() and not self._spares_file):
             return True
         return any(lock.uid == uid for lock in self.table.lost)
 
     def fence(self) -> bytes | None:
-        """The name that changes of the file's contents must show."""
+        """Return the name of the claim that changes of the file's contents must show, if any."""
         return self.claim.name if self.claim is not None and self.users else None
 
     def lose(self) -> None:
-        """The claim is revoked, or cannot be kept."""
+        """End all locks, because the claim is revoked or cannot be kept."""
         lost = self.table.lose_all()
         if self.users:
             self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
@@ -170,19 +179,25 @@ class Keeper:
         self.wake()
 
     def forgive(self, users: set[int]) -> None:
-        """Lost locks of these users are unlocked.  A write may have slipped in since the loss."""
-        self._doom(users, spare_file=bool(self.users))  # who have locked it since
+        """Let users go on who have unlocked their lost locks.
+
+        Their writes are discarded once more, since one may have slipped in after the loss.
+        """
+        self._doom(users, spare_file=bool(self.users))  # Others may have locked the file since.
         self.wake()
 
     def _doom(self, users: set[int], *, spare_file: bool = False) -> None:
-        """Have what they have written discarded, and what anybody has written to this file unless it is spared."""
+        """Have the writes of these users discarded, and anybody's writes to this file unless it is spared."""
         self._spares_file = spare_file and (self._spares_file or not self._discards)
         self.losers |= users
         self._discards += 1
         self._shared.troubled.add(self.obj)
 
     def _serve(self, claimed: Sequence[Span], now: Moment) -> None:
-        """Answer the requests that the table decides, given spans that are claimed and fresh."""
+        """Answer the requests that the table can decide.
+
+        The ``claimed`` spans may be granted, since the file was read anew for them.
+        """
         table, may_grant = self.table, self.is_reliable(now) and not self._discards
         again = True
         while again:  # a grant that makes a lock shared may let an earlier request in
@@ -244,7 +259,7 @@ class Keeper:
         return COMPANY_S if self.claim is None else LINGER_S
 
     def _free_requests(self) -> list[Request]:
-        """Those that no owner here holds up."""
+        """Return the requests that no owner here holds up."""
         return [request for request in self.table.requests if self.table.obstacle(request.lock) is None]
 
     def _refuse(self, requests: Sequence[Request], error: OSError) -> None:
@@ -253,7 +268,7 @@ class Keeper:
                 self.table.end(request, error=error)
 
     async def _step(self) -> bool:
-        """Whether there is nothing to do at once."""
+        """Do what is due.  Return True if the task may pause afterwards."""
         if self.is_discarding():
             await self._discard()
             return False
@@ -333,7 +348,10 @@ class Keeper:
         return bool(self.users) and not self._must_withdraw and not all(covers(held, span) for span in old.held)
 
     async def _settle(self, held: Sequence[Span]) -> bool:
-        """Whether the claim may shrink.  What cannot be committed now must not be later, over the next holder's."""
+        """Commit what was written under the claim, and return whether the claim may shrink.
+
+        What cannot be committed now is discarded.  Later it would land on the next holder's bytes.
+        """
         error = await self._patiently(lambda: self._shared.cached.settle(self.obj, set(self.users)))
         if error is not None:
             self._runtime.tell(f"object {self.obj:x}: what was written under a lock cannot be committed: {error}")
@@ -347,7 +365,7 @@ class Keeper:
         return True
 
     async def _take_up(self) -> None:
-        """Grant what the claim has gained, once the file is fresh."""
+        """Read the file anew, and grant what the claim has gained."""
         claim = self.claim
         if claim is None or self._must_withdraw:
             return
@@ -369,14 +387,20 @@ class Keeper:
         return error is None
 
     def _unspent(self, claim: Claim) -> list[Span]:
-        """What an owner has unlocked goes back before the next gets it, or other lockers could wait for ever."""
+        """Return the spans that may be granted.
+
+        A span that an owner has unlocked goes back to the replicas first, or other lockers could wait for ever.
+        """
         return [*self._to_hold(), *(span for span in claim.held if span not in self._spent)]
 
     def _has_everything(self) -> bool:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
 
     async def _patiently(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
-        """Have something done that may take long, and show that this locker lives meanwhile; what it has raised."""
+        """Run work that may take long, and answer questions meanwhile.
+
+        Return the exception that it has raised, if any.
+        """
         done, errors = self._runtime.signal(), []
 
         async def task() -> None:
@@ -443,7 +467,10 @@ class Keeper:
     # --- the claims of others -----------------------------------------------------------------------------------------
 
     async def _meet_others(self, requests: Sequence[Request]) -> bool:
-        """For requests that came before the last operation; whether it has taken another."""
+        """Judge requests by the claims that the last operation has shown, and ask or revoke those in their way.
+
+        The requests came before that operation.  Return whether another one was sent.
+        """
         for request in requests:
             if not request.reclaims:
                 self._rivals.judge(request, self.claim)

@@ -1,4 +1,4 @@
-"""A *locker* is one run of a mount or an NFS server: what its front end calls."""
+"""A *locker* is one run of a mount or an NFS server.  Front ends lock through this module."""
 
 from collections.abc import Callable, Hashable, Sequence
 from itertools import count
@@ -19,14 +19,17 @@ from qunfs.protocol.model.operation import Credentials, QueryUpdate
 PLACE_BYTES: Final = 8
 RUN_BYTES: Final = 6
 _COUNT_BYTES: Final = 6
-"""With the client, the parts of a claim's name."""
+"""A claim's name consists of its client's number, the place, the run and a count."""
 KEPT_MAX: Final = 1024
-"""Files with a claim, beyond which none outlasts its locks."""
+"""If a locker has claims on more files than this, new claims do not outlast their locks."""
 _AGAIN_S: Final = 0.02
 
 
 class Locker:
-    """``place`` is the same in all runs, of which only one lives at a time; ``run`` is never the same."""
+    """A locker grants the locks of one front end.
+
+    ``place`` is the same in all runs of that front end, of which only one lives at a time.  ``run`` differs each time.
+    """
 
     def __init__(
         self,
@@ -71,7 +74,10 @@ class Locker:
         reclaim: bool = False,
         may_circle: bool = False,
     ) -> Request:
-        """``reclaim``: it ends in LockLost unless the last run's claim covers it, and has never been revoked."""
+        """Ask for a lock.
+
+        With ``reclaim``, the request ends in LockLost unless the last run's claim covers it and still stands.
+        """
         lock = lock._replace(uid=who.uid)
         request = Request(lock, who, self._runtime.signal(), waits=wait, offer=offer, reclaims=reclaim)
         keeper = self._keeper(lock.obj, who)
@@ -97,7 +103,7 @@ class Locker:
         keeper.changed()
 
     def accept(self, offer: Request) -> bool:
-        """Turn an offer into a lock; whether it still stood."""
+        """Turn an offer into a lock.  Return False if the offer has ended."""
         keeper = self.keepers.get(offer.lock.obj)
         if keeper is None or offer not in keeper.table.offers:
             return False
@@ -106,7 +112,7 @@ class Locker:
         return True
 
     def unlock(self, gap: Lock) -> bool:
-        """Whether any of it had been lost."""
+        """Unlock a range.  Return whether a lock in it had been lost."""
         keeper = self.keepers.get(gap.obj)
         if keeper is None:
             return False
@@ -116,7 +122,7 @@ class Locker:
         return bool(losers)
 
     def release(self, doomed: Callable[[Lock], bool]) -> int:
-        """End locks, lost locks and requests; how many."""
+        """End the chosen locks, lost locks and requests, and return how many there were."""
         ended = 0
         for keeper in list(self.keepers.values()):
             table = keeper.table
@@ -135,7 +141,7 @@ class Locker:
         return [lock for keeper in self._of(obj) for lock in keeper.table.held]
 
     def waiting(self) -> list[Request]:
-        """Offers too."""
+        """Return the requests that wait, including those that are offered."""
         tables = [keeper.table for keeper in self.keepers.values()]
         return [request for table in tables for request in (*table.requests, *table.offers) if request.waits]
 
@@ -145,7 +151,7 @@ class Locker:
         return [self.keepers[obj]] if obj in self.keepers else []
 
     def _closes_circle(self, wanted: Lock) -> bool:
-        """Whether those in a lock's way wait, in the end, for its owner."""
+        """Return whether the owners in a lock's way wait for its owner, directly or through others."""
         seen: set[Hashable] = set()
         waits = [request.lock for request in self.waiting() if not request.is_done]
         following = [wanted]
@@ -161,7 +167,7 @@ class Locker:
     # --- fencing ------------------------------------------------------------------------------------------------------
 
     def admits(self, uid: int, obj: int) -> bool:
-        """Whether a user may change an object now.  Raises LockLost if waiting is of no use."""
+        """Return whether a user may change an object now.  Raise LockLost if waiting is of no use."""
         now, troubled = self._runtime.now(), self._shared.troubled
         if troubled:
             troubled -= {one for one in troubled if not self.keepers[one].is_troubled()}
@@ -174,13 +180,13 @@ class Locker:
         return True
 
     async def admit(self, uid: int, obj: int) -> None:
-        """Wait until it :meth:`admits`.  The caller waits in a query, where it can be given up like any other."""
+        """Wait until :meth:`admits` is true.  The caller waits in a query, so it can be given up like any other."""
         while not self.admits(uid, obj):
             await self.bell.hear()
             await self._runtime.signal().wait(_AGAIN_S)
 
     def guard(self, uid: int) -> bytes:
-        """Of the claims that bind a user, for an update that is to be sent later."""
+        """Return the guard for a user's queued update, which names the claims that bind that user."""
         claims = [keeper.claim for keeper in self.keepers.values() if keeper.binds(uid)]
         return guard_of(self.bell.revoked, [claim.name + claim.access for claim in claims if claim is not None])
 
@@ -192,13 +198,13 @@ class Locker:
         return obj in self.keepers or any(obj in one.unclosed or one.binds(uid) for one in self.keepers.values())
 
     def wrote(self, uid: int, obj: int) -> None:
-        """A user's present locks cover a write until its file is :meth:`closed`."""
+        """Count a file as written under its user's present locks, until it is :meth:`closed`."""
         for keeper in self.keepers.values():
             if keeper.table.held and keeper.obj != obj and keeper.has_lock_of(uid):
                 keeper.unclosed[obj] = uid
 
     def got_pages(self, uid: int, obj: int) -> None:
-        """Of a mapping, before they are admitted."""
+        """Tell the keepers that pages of a mapping have come, before those are admitted."""
         for keeper in self.keepers.values():
             keeper.got_pages(uid, obj)
 
@@ -207,7 +213,7 @@ class Locker:
             keeper.unclosed.pop(obj, None)
 
     async def recover(self, obj: int) -> None:
-        """After unlocking a lost lock: wait until its user may go on."""
+        """Wait until the writes under a lost lock are discarded, so that its user may go on."""
         while obj in self.keepers and self.keepers[obj].is_discarding():
             await self._runtime.signal().wait(_AGAIN_S)
 
@@ -235,7 +241,7 @@ class Locker:
             keeper.wake()
 
     async def close(self, *, keep: bool = False) -> None:
-        """Give all claims back.  ``keep``: but for what is held or may still be reclaimed."""
+        """Give all claims back.  With ``keep``, what is held or may still be reclaimed stays claimed."""
         self._shared.is_closing, self._shared.keeps_held = True, keep
         if not keep:
             self._shared.in_grace = False
@@ -270,7 +276,10 @@ class Locker:
                 self.keepers[obj].ring()
 
     def _is_predecessor(self, claim: Claim) -> bool:
-        """Or this run has made it, and never heard that it had."""
+        """Return whether a claim is from this place.
+
+        An earlier run has made it, or this run has and never got the answer.
+        """
         return claim.name.startswith(self._place)
 
 

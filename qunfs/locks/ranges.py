@@ -1,4 +1,4 @@
-"""Ranges of a file: *locks* as their owners have them, and *spans* as other lockers see them."""
+"""A file's ranges are *locks* as their owners have them, and *spans* as other lockers see them."""
 
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Iterator, Sequence
@@ -47,7 +47,7 @@ EVERYTHING: Final = Span(Kind.BOTH, 0, END, True)
 
 
 class Lock(NamedTuple):
-    """The bytes of a file from ``start`` to just before ``end``."""
+    """A lock covers the bytes of a file from ``start`` to just before ``end``."""
 
     obj: int
     owner: Hashable
@@ -57,13 +57,13 @@ class Lock(NamedTuple):
     kind: Kind = Kind.RECORD
     pid: int = 0
     note: Hashable = None
-    """Whatever the front end wants to remember."""
+    """The front end may keep anything here."""
     host: bytes = b""
-    """Where the owner is, if not on this machine."""
+    """This names the owner's machine, unless that is this one."""
     stays_here: bool = False
-    """Whether only owners of this locker may share it."""
+    """If this is true, only owners of this locker may share the lock."""
     uid: int = 0
-    """Set by the locker."""
+    """The locker sets this."""
 
     @property
     def span(self) -> Span:
@@ -79,7 +79,7 @@ class Lock(NamedTuple):
 
 
 def without(held: Iterable[Lock], gap: Lock) -> Iterator[Lock]:
-    """What is left when an owner unlocks a range."""
+    """Yield the locks that are left when an owner unlocks a range."""
     for lock in held:
         if lock.owner != gap.owner or not lock.overlaps(gap):
             yield lock
@@ -91,7 +91,7 @@ def without(held: Iterable[Lock], gap: Lock) -> Iterator[Lock]:
 
 
 def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
-    """The new lock replaces what its owner had there, and joins neighbours that are like it."""
+    """Return the locks with a new one.  It replaces what its owner had there, and joins neighbours that are like it."""
     others, joined = [], new
     for lock in without(held, new):
         touches = lock.end == new.start or new.end == lock.start
@@ -103,7 +103,7 @@ def including(held: Iterable[Lock], new: Lock) -> list[Lock]:
 
 
 def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
-    """Of spans that differ only in what is shown, the first."""
+    """Return the spans without those that repeat an earlier one in all but pid and host."""
     first: dict[tuple[int, ...], Span] = {}
     for span in spans:
         first.setdefault(span[:4], span)
@@ -111,7 +111,7 @@ def distinct(spans: Iterable[Span]) -> tuple[Span, ...]:
 
 
 def covers(spans: Sequence[Span], wanted: Span) -> bool:
-    """Whether who has the spans keeps out all that the wanted one would."""
+    """Return whether the spans keep out everybody whom the wanted one would keep out."""
     for kind in (Kind.RECORD, Kind.FLOCK):
         if wanted.kind & kind:
             reach = wanted.start
@@ -124,7 +124,7 @@ def covers(spans: Sequence[Span], wanted: Span) -> bool:
 
 
 def in_the_way(spans: Iterable[Span], wanted: Span) -> Span | None:
-    """The first of another locker's spans that excludes the wanted one."""
+    """Return the first of another locker's spans that excludes the wanted one."""
     return next((span for span in spans if excludes(span, wanted)), None)
 
 

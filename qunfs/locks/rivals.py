@@ -1,4 +1,4 @@
-"""The claims of other lockers on one file, and what they mean for the requests here.  No I/O."""
+"""This module decides what the claims of other lockers on a file mean for the requests here."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -16,7 +16,7 @@ _TOO_ROUGH: Final = f"another mount or server has over {HELD_MAX} ranges of the 
 
 
 class Rivals:
-    """As the replicas have last shown them."""
+    """The rivals are the other claims, as the replicas have last shown them."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -29,7 +29,7 @@ class Rivals:
         self.probes.saw(claims, now)
 
     def blocking(self, request: Request) -> list[Claim]:
-        if self.leave_no_room and not request.is_test:  # some may be dead
+        if self.leave_no_room and not request.is_test:  # Any claim may be dead, and then makes room.
             return list(self.claims)
         return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
 
@@ -48,7 +48,7 @@ class Rivals:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
-        """End a request that cannot be granted, or a test."""
+        """End a request that cannot be granted, or a test whose answer is known."""
         blockers, span = self.blocking(request), request.lock.span
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)

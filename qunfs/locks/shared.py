@@ -1,4 +1,4 @@
-"""What the keepers of one locker have in common."""
+"""The keepers of one locker have this state in common."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from qunfs.locks.surroundings import Cached, Runtime
 
 @dataclass(slots=True)
 class Shared:
-    """The locker sets it."""
+    """The locker fills this in."""
 
     claims: Claims
     runtime: Runtime
@@ -21,14 +21,15 @@ class Shared:
     new_name: Callable[[], bytes]
     is_predecessor: Callable[[Claim], bool]
     has_room: Callable[[], bool]
-    """For another claim that outlasts its locks."""
+    """This tells whether another claim may outlast its locks."""
     on_loss: Callable[[list[Lock]], None]
     has_removed: Callable[[int], bool]
-    """Whether the replicas have run a file's removal for this front end, which is true of one at most."""
+    """This tells whether the replicas have removed a file for this front end, which is true of one front end at most.
+    """
     is_closing: bool = False
     keeps_held: bool = False
-    """Whether a locker that closes leaves what its owners hold to the next run."""
+    """If this is true, a locker that closes leaves what its owners hold to the next run."""
     in_grace: bool = False
-    """Whether the claims of the locker's last run are kept for reclaiming."""
+    """While this is true, the claims of the last run are kept for reclaiming."""
     troubled: set[int] = field(default_factory=set)
-    """At least the files whose keepers have a ring to look into, or a loss."""
+    """This includes every file whose keeper has an unanswered ring or a lost lock."""

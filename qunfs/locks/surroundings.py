@@ -1,4 +1,7 @@
-"""All that a locker needs besides the update core.  A mount gives it trio and its files, the simulator its own."""
+"""A locker needs these things besides the update core.
+
+A mount gives it trio and its files, and the simulator gives it its own.
+"""
 
 import math
 from collections.abc import Callable, Collection, Coroutine
@@ -6,7 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 
 class Moment(NamedTuple):
-    """By both clocks: only the wall clock runs during a suspend, and only the other is never set."""
+    """A moment has both clocks, because the monotonic one stops during a suspend and the wall clock can be set."""
 
     monotonic: float
     wall_ns: int
@@ -19,16 +22,16 @@ LONG_AGO: Final = Moment(-math.inf, 0)
 
 
 class Signal(Protocol):
-    """Once set, it stays so."""
+    """A signal stays set once it is set."""
 
     def set(self) -> None: ...
 
     async def wait(self, seconds: float) -> bool:
-        """Whether it is set, after at most so long; that may be infinite."""
+        """Wait for at most so many seconds, which may be infinite.  Return whether the signal is set."""
 
 
 class Runtime(Protocol):
-    """Time and tasks.  A task runs until it waits, and is cancelled only when all are."""
+    """A runtime provides time and tasks.  A task runs until it waits, and is cancelled only when all are."""
 
     def now(self) -> Moment: ...
 
@@ -37,17 +40,20 @@ class Runtime(Protocol):
     def spawn(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None: ...
 
     def tell(self, line: str) -> None:
-        """For the log."""
+        """Write a line to the log."""
 
 
 class Cached(Protocol):
-    """What a front end keeps of files.  The first two may raise anything."""
+    """A front end implements this for the files that it caches.  ``refresh`` and ``settle`` may raise anything."""
 
     async def refresh(self, obj: int) -> None:
-        """A claim has grown: forget what others may have changed."""
+        """Forget what others may have changed, because a claim has grown."""
 
     async def settle(self, obj: int, users: Collection[int]) -> None:
-        """A claim is to shrink: give the replicas what was written to the file, and what these users have written."""
+        """Commit the file and all that these users have written, because a claim is about to shrink."""
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """A claim is lost, or that has failed: drop the same.  With ``obj`` 0, only what the users have written."""
+        """Drop what ``settle`` would commit, because that has failed or the claim is lost.
+
+        If ``obj`` is 0, only the users' writes are dropped.
+        """

@@ -1,4 +1,4 @@
-"""The locks of one locker's owners on one file, and their requests.  No I/O and no time."""
+"""A table has the locks and requests of one locker's owners on one file.  It knows neither I/O nor time."""
 
 import math
 from collections.abc import Callable, Iterator
@@ -11,7 +11,7 @@ from qunfs.protocol.model.operation import Credentials
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """For a lock, or to learn what is in its way."""
+    """A request asks for a lock.  If it is a test, it only asks what is in the lock's way."""
 
     lock: Lock
     credentials: Credentials
@@ -24,22 +24,25 @@ class Request:
 
     is_done: bool = False
     is_blocked: bool = False
-    """Whether something has been seen in its way."""
+    """This is true once something has been seen in the request's way."""
     obstacle: Lock | None = None
     error: OSError | None = None
     questions: dict[bytes, int] = field(default_factory=dict)
-    """By claim, the number of the first question that was put after this request had come."""
+    """For each claim, this has the number of the first question that was put after the request had come."""
 
     def end(self, obstacle: Lock | None = None, error: OSError | None = None) -> None:
         self.is_done, self.obstacle, self.error = True, obstacle, error
         self.signal.set()
 
     async def wait(self, seconds: float) -> bool:
-        """Whether it is done, after at most so long."""
+        """Wait for at most so many seconds, and return whether the request is done."""
         return self.is_done or await self.signal.wait(seconds)
 
     async def outcome(self) -> Lock | None:
-        """What is in its way; None if it is granted.  The owner of another locker's lock is None."""
+        """Wait, and return the lock that is in the way, or None if there is none.
+
+        Another locker's lock has the owner None.
+        """
         await self.wait(math.inf)
         if self.error is not None:
             raise self.error
@@ -54,7 +57,7 @@ class Table:
         self.offers: list[Request] = []
         self.requests: list[Request] = []
         self.lost: list[Lock] = []
-        """Until their owners unlock them.  They keep nobody out."""
+        """Lost locks stay here until their owners unlock them.  They keep nobody out."""
 
     def is_empty(self) -> bool:
         return not (self.held or self.offers or self.requests or self.lost)
@@ -92,7 +95,7 @@ class Table:
             self.lost = list(without(self.lost, gap))
 
     def remove(self, doomed: Callable[[Lock], bool]) -> None:
-        """Locks, offers and lost locks."""
+        """Remove the chosen locks, offers and lost locks."""
         self.held = [lock for lock in self.held if not doomed(lock)]
         self.lost = [lock for lock in self.lost if not doomed(lock)]
         self.offers = [offer for offer in self.offers if not doomed(offer.lock)]

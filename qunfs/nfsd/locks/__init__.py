@@ -1,1 +1,1 @@
-"""Locks between the clients of one server: NLM v4 and NSM (docs/guides/nfs.md)."""
+"""An NFS server gives locks to its clients by NLM v4 and NSM (docs/guides/nfs.md)."""

@@ -1,4 +1,4 @@
-"""Calls to clients.  They go to the address that a call came from; no name that a client gives is ever resolved."""
+"""The server calls a client at the address that its call came from.  It never resolves a name that a client gives."""
 
 import contextlib
 import errno
@@ -32,13 +32,18 @@ log = logging.getLogger("qunfs.nfs")
 
 PATIENCE_S: Final = 10.0
 PASSED_OVER_S: Final = 300.0
-"""How long a silent address gets no offers.  Each keeps a free lock from all others, so a few could do so for ever."""
+"""A silent address gets no offers for so long.
+
+Each offer keeps a free lock from all others, so a few silent clients could block it for ever.
+"""
 _SILENT_KEPT: Final = 4096
 _NULL: Final = 0
 
 
 class Callbacks:
-    """Calls from ``host``, where the server listens: clients believe only the address that they have mounted."""
+    """Calls leave from ``host``, where the server listens, because clients believe only the address that they have
+    mounted.
+    """
 
     def __init__(self, host: str, portmap_port: int) -> None:
         self._source = None if ipaddress.ip_address(host).is_unspecified else host
@@ -46,9 +51,9 @@ class Callbacks:
         self._silent_until: Recent[Address, float] = Recent(_SILENT_KEPT)
 
     async def granted(self, waiter: Waiter) -> bool:
-        """Tell of an offer; whether the client may now believe that it has the lock.
+        """Tell a client of an offer, and return whether it may now believe that it has the lock.
 
-        This is never repeated: a client that has taken the lock would refuse it the second time.
+        The call is never repeated, because a client that has taken the lock would refuse it the second time.
         """
         address, is_sent = address_of(waiter.lock), False
         if trio.current_time() < (self._silent_until.get(address) or -math.inf):
@@ -76,7 +81,7 @@ class Callbacks:
             _warn(address, "the answer to a call", "lockd", error)
 
     async def can_hear(self, address: Address) -> bool:
-        """Whether a client could be told of a restart."""
+        """Return whether a client could be told of a restart."""
         try:
             async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(_NULL)
@@ -86,7 +91,7 @@ class Callbacks:
         return True
 
     async def runs_lockd(self, address: Address) -> bool:
-        """Whether a client may have locks.  Linux runs none for mounts with ``nolock``."""
+        """Return whether a client runs lockd, and so may have locks.  Linux runs none for mounts with ``nolock``."""
         try:
             async with self._reach(address, NLM_PROGRAM, NLM_V4) as client:
                 await client.call(_NULL)
@@ -95,7 +100,7 @@ class Callbacks:
         return True
 
     async def restarted(self, address: Address, state: int, *, must_hear: bool = True) -> bool:
-        """Ask for locks to be reclaimed; whether that was heard."""
+        """Ask a client to reclaim its locks, and return whether it has heard that."""
         try:
             async with self._reach(address, NSM_PROGRAM, NSM_V1) as client:
                 await client.call(SM_NOTIFY, opaque(client.stream.socket.getsockname()[0].encode()) + uint(state))

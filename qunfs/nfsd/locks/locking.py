@@ -1,4 +1,4 @@
-"""An NFS server's locker, and what that needs of its files."""
+"""This module gives an NFS server its locker, and connects that to the server's files."""
 
 import contextlib
 import os
@@ -18,13 +18,19 @@ from qunfs.vfs.locking import TrioRuntime, running_locker
 
 
 class ServerLocks:
-    """Implements Cached.  The server keeps nothing between calls but unstable writes; clients see to their caches."""
+    """This implements Cached.
+
+    The server keeps only unstable writes between calls, and clients see to their own caches.
+    """
 
     data: FileData
-    """To be set before the first lock.  It uses :attr:`service`, as all of the server does."""
+    """The server sets this before the first lock.  It uses :attr:`service`, as all of the server does."""
 
     def __init__(self, service: MetadataService, client: int, store: ContentStore, nursery: trio.Nursery) -> None:
-        """Whoever has this very folder is the next run of this locker, also on another machine; a copy is not."""
+        """Whoever has this very folder is the next run of this locker, even on another machine.
+
+        A copy of the folder does not count.
+        """
         place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
         label = f"{socket.gethostname()}:{os.getpid()} nfs"
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
@@ -32,19 +38,22 @@ class ServerLocks:
         self.service: Final = service.through(Fence(service.core, self.locker))
 
     async def refresh(self, obj: int) -> None:
-        """Every call asks the replicas."""
+        """Do nothing, because every NFS call asks the replicas anyway."""
 
     async def settle(self, obj: int, _users: Collection[int], /) -> None:
-        """Clients commit before they unlock, but not before they reboot."""
+        """Commit the file.  Clients do that before they unlock, but not before they reboot."""
         await self.data.settle(obj)
 
     async def discard(self, _obj: int, _users: Collection[int], /) -> None:
-        """Nobody knows whose the writes are.  Clients that are not fenced send theirs again."""
+        """Drop all unstable writes, since their writers are unknown.  Clients that are not fenced send theirs again."""
         await self.data.discard()
 
 
 def server_locks(
     service: MetadataService, client: int, store: ContentStore
 ) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
-    """What clients hold stays claimed afterwards: they reclaim it from the next run."""
+    """Run a locker within the block.
+
+    What clients hold stays claimed afterwards, so that they can reclaim it from the next run.
+    """
     return running_locker(lambda tasks: ServerLocks(service, client, store, tasks), keep=True)

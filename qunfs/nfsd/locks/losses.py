@@ -1,7 +1,7 @@
-"""Locks that clients have lost and still believe in.
+"""This module remembers the locks that clients have lost and still believe in.
 
-NLM cannot tell a client of that, and a WRITE does not say under which lock it is made.  So all changes of that user at
-that address fail until it unlocks.
+NLM cannot tell a client of a loss, and a WRITE does not say under which lock it is made.  So all changes of that user
+at that address fail until it unlocks.
 """
 
 from collections.abc import Sequence
@@ -13,14 +13,14 @@ from qunfs.nfsd.rpc import Address
 
 
 class Losses:
-    """They keep nobody out."""
+    """Lost locks keep nobody out, and only fence their users."""
 
     def __init__(self, quota: Quota) -> None:
         self.quota: Final = quota
         self._lost: dict[Address, list[Lock]] = {}
 
     def at(self, address: Address) -> Sequence[Lock]:
-        """A later change leaves the result as it is."""
+        """Return the lost locks of an address.  Later changes do not alter the result."""
         return self._lost.get(address, ())
 
     def hosts(self) -> set[Host]:
@@ -31,7 +31,7 @@ class Losses:
         self._store(address, [*self.at(address), lock] if lock not in self.at(address) else [*self.at(address)])
 
     def unlock(self, gap: Lock) -> None:
-        """Raises Full, since a hole makes two locks of one."""
+        """Forget the lost locks in a range.  This may raise Full, since a hole makes two locks of one."""
         address = address_of(gap)
         if lost := self.at(address):
             left = [part for lock in lost for part in (without([lock], gap) if lock.obj == gap.obj else [lock])]
@@ -39,7 +39,7 @@ class Losses:
             self._store(address, left)
 
     def free(self, doomed: Doomed) -> int:
-        """Forget those of some hosts; how many those were."""
+        """Forget the lost locks of some hosts, and return how many there were."""
         ended = 0
         for address, lost in list(self._lost.items()):
             left = [lock for lock in lost if not is_doomed(doomed, lock)]

@@ -1,4 +1,4 @@
-"""The hosts that may have locks, on disk: the next server on this contents folder tells them to reclaim those."""
+"""A file lists the hosts that may have locks.  The next server on this contents folder tells them to reclaim those."""
 
 import ipaddress
 import json
@@ -17,11 +17,14 @@ FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 32 << 20
 _STATES: Final = 1 << 31
 _NAME_ENCODING: Final = "latin-1"
-"""Gives every byte a character."""
+"""This encoding has a character for every byte."""
 
 
 class MonitorList:
-    """Writes without yielding, so nothing comes between listing a host and granting its lock.  Writes are rare."""
+    """The list is written without yielding, so nothing comes between listing a host and granting its lock.
+
+    Such writes are rare.
+    """
 
     def __init__(self, folder: Path, quota: Quota) -> None:
         """Raises LocalError."""
@@ -29,7 +32,7 @@ class MonitorList:
         self._quota = quota
         last, self.hosts = _read(self.path)
         self.state = _after(last)
-        """The number that clients are told with a restart."""
+        """Clients are told this number with a restart."""
         for host in self.hosts:
             quota.count(host.address, 1)
 
@@ -40,7 +43,7 @@ class MonitorList:
             self.write(self.hosts | {host})
 
     def renew_state(self) -> None:
-        """It is to be written before it is told."""
+        """Choose a new state number.  The caller must write the list before it tells any client."""
         self.state = _after(self.state)
 
     def write(self, hosts: frozenset[Host]) -> None:
@@ -54,7 +57,11 @@ class MonitorList:
 
 
 def _after(state: int) -> int:
-    """Clients ignore the one that they know, so the clock stands in for a lost file, or that of another server."""
+    """Return the next state number.
+
+    Clients ignore one that they know, so the clock is used too: the file may be lost, or another server may have had
+    the address.
+    """
     return max(state + 2, int(time.time()) // 4) % _STATES | 1
 
 

@@ -1,4 +1,4 @@
-"""Who holds a lock or a share, and how much an address may have."""
+"""These types say who holds a lock or a share, and how much an address may have."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -13,7 +13,7 @@ class Full(Exception):
 
 
 class Quota:
-    """Counts things of one kind, for each address and in all."""
+    """A quota counts things of one kind, for each address and in all."""
 
     def __init__(self, what: str, of_address: int, in_all: int) -> None:
         self._what, self._of_address, self._in_all = what, of_address, in_all
@@ -35,14 +35,14 @@ class Quota:
 
 
 class Host(NamedTuple):
-    """A client machine.  The name is its own claim, and only tells apart those behind one address."""
+    """A host is a client machine.  It chooses its own name, which only tells apart the machines behind one address."""
 
     address: Address
     name: bytes
 
 
 class Owner(NamedTuple):
-    """A process or an open file."""
+    """An owner is a process or an open file."""
 
     host: Host
     svid: int
@@ -50,27 +50,27 @@ class Owner(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """What decides whether news of a reboot ends a lock."""
+    """A lock's origin decides whether news of a reboot ends it."""
 
     state: int = 0
-    """The number of the client's boot; 0 if it has not told."""
+    """This is the number of the client's boot, or 0 if it has not told."""
     secure: bool = False
-    """Whether the export demands a privileged port."""
+    """This is true if the export demands a privileged port."""
 
 
 Doomed = Callable[[Host, Origin], bool]
 
 
 def owner_of(lock: Lock) -> Owner:
-    """Of a lock that an NFS client has asked for."""
+    """Return the owner of a lock that an NFS client has asked for."""
     return cast(Owner, lock.owner)
 
 
 def address_of(lock: Lock) -> Address:
-    """That of its owner."""
+    """Return the address of a lock's owner."""
     return owner_of(lock).host.address
 
 
 def is_doomed(doomed: Doomed, lock: Lock) -> bool:
-    """A lock's note is its origin."""
+    """Apply a choice to a lock, whose note is its origin."""
     return doomed(owner_of(lock).host, cast(Origin, lock.note))

@@ -1,4 +1,4 @@
-"""Share reservations, which DOS and Windows make when they open a file.  They concern only each other."""
+"""DOS and Windows make a share reservation when they open a file.  Reservations exclude only each other."""
 
 from typing import Final, NamedTuple
 
@@ -9,7 +9,7 @@ WRITING: Final = 2
 
 
 class Share(NamedTuple):
-    """What an owner does with a file, and what it denies to others: READING, WRITING, both or none."""
+    """A share says what an owner does with a file, and what it denies to others: READING, WRITING, both or none."""
 
     access: int
     denied: int
@@ -17,7 +17,7 @@ class Share(NamedTuple):
 
 
 class Shares:
-    """One reservation for each object and owner."""
+    """Each owner has at most one reservation on an object."""
 
     def __init__(self, quota: Quota) -> None:
         self._quota = quota
@@ -45,7 +45,7 @@ class Shares:
                 del self._shares[obj]
 
     def free(self, doomed: Doomed) -> int:
-        """End the reservations of some hosts; how many those were."""
+        """End the reservations of some hosts, and return how many there were."""
         ended = [
             (obj, owner)
             for obj, shares in self._shares.items()

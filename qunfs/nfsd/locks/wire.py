@@ -17,7 +17,7 @@ SM_NOTIFY: Final = 6
 
 NETOBJ_BYTES_MAX: Final = 1024
 NAME_BYTES_MAX: Final = 255
-"""As in AUTH_SYS and DNS."""
+"""AUTH_SYS and DNS have the same bound."""
 
 _SVIDS: Final = 1 << 32
 
@@ -27,7 +27,7 @@ AS_RESULT: Final = 10
 
 
 class nlm4_proc(IntEnum):
-    """Procedures."""
+    """These are the procedures of NLM."""
 
     TEST = 1
     LOCK = 2
@@ -41,7 +41,7 @@ class nlm4_proc(IntEnum):
 
 
 class nlm4_stats(IntEnum):
-    """Results."""
+    """These are the results of NLM's procedures."""
 
     GRANTED = 0
     DENIED = 1
@@ -55,7 +55,7 @@ class nlm4_stats(IntEnum):
 
 
 class nlm4_lock(NamedTuple):
-    """A range as a client names it."""
+    """This is a range as a client names it."""
 
     file: bytes
     owner: Owner
@@ -63,7 +63,10 @@ class nlm4_lock(NamedTuple):
     length: int
 
     def on(self, obj: int, exclusive: bool, origin: Origin | None = None) -> Lock:
-        """Clients send flock(2) as a lock of the whole file, so such a one counts as both kinds."""
+        """Return the range as a lock.
+
+        Clients send flock(2) as a lock of the whole file, so such a lock counts as both kinds.
+        """
         start, (host, svid, _) = min(self.offset, END - 1), self.owner
         end = min(self.offset + self.length, END) if self.length else END
         kind = Kind.BOTH if (start, end) == (0, END) else Kind.RECORD
@@ -76,18 +79,18 @@ class nlm4_lock(NamedTuple):
 
 
 def read_names(call: RpcCall) -> tuple[Host, bytes, bytes]:
-    """Host, file handle and owner's handle, with which locks and shares begin."""
+    """Read the host, the file handle and the owner's handle, with which locks and shares begin."""
     host = Host(call.peer.address, call.arguments.opaque(NAME_BYTES_MAX))
     return host, call.arguments.opaque(NETOBJ_BYTES_MAX), call.arguments.opaque(NETOBJ_BYTES_MAX)
 
 
 def read_lock(call: RpcCall) -> nlm4_lock:
-    """The next argument."""
+    """Read the next argument as a lock."""
     host, file, handle = read_names(call)
     return nlm4_lock(file, Owner(host, call.arguments.uint(), handle), call.arguments.hyper(), call.arguments.hyper())
 
 
 def holder(lock: Lock) -> bytes:
-    """An nlm4_holder.  The owner's handle is left empty: it is nobody else's business."""
+    """Encode an nlm4_holder.  The owner's handle is left empty, because it is nobody else's business."""
     length = 0 if lock.end == END else lock.end - lock.start
     return uints(lock.exclusive, lock.pid % _SVIDS) + opaque(b"") + hyper(lock.start) + hyper(length)
