@@ -1,1 +1,1 @@
-"""The check of a whole namespace: what quorums, single replicas and a contents folder say, held against each other."""
+"""The check of a whole namespace compares what quorums, single replicas and a contents folder say."""

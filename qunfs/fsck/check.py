@@ -1,4 +1,4 @@
-"""The check as a whole: list, walk, look again, repair."""
+"""A check lists all objects, walks the tree, confirms what seems wrong, and repairs it."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -23,12 +23,15 @@ from qunfs.vfs.contents import ContentStore
 
 
 def _silent(_text: str) -> None:
-    """Nobody wants to know how far it is."""
+    """Show no progress."""
 
 
 @dataclass(slots=True)
 class Check:
-    """A check of one namespace; ``contents`` is the folder of the client that it runs as, None for no look at any."""
+    """This checks one namespace.
+
+    ``contents`` is the folder of the client that it runs as, or None to check no folder.
+    """
 
     core: QueryUpdate
     replicas: Replicas
@@ -132,7 +135,10 @@ class Check:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
 
     async def _tell_what_may_be_lost(self, book: Book, lagging: Lagging, census: Census, report: Report) -> set[int]:
-        """Say who is still learning, and where a quorum may hide what somebody was told: the objects."""
+        """Note which replicas are rebuilding.
+
+        Return the objects of which a quorum may hide a version that a client has seen.
+        """
         forgetful = 0
         for server in range(self.quorums.n):
             reply = None if server in census.failures else await self.replicas.ask(server, StatusQuery(), PATIENCE_S)

@@ -1,7 +1,7 @@
-"""What does not fit together in a book.
+"""These checks find what does not fit together in a scan's database.
 
-A book is filled over some time, in which others go on working: whatever is found here is a *suspicion*, which
-:mod:`confirming` looks at again before anybody hears of it.
+The database is filled while others go on working.  So each finding is only a *suspicion*, which :mod:`confirming` looks
+at again before it is reported.
 """
 
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ from qunfs.objects.state import FIRST_COOKIE
 from qunfs.scan.namespace_database import Book
 
 OF_THE_WALK: Final = (Kind.LINKS, Kind.ORPHAN, Kind.CYCLE)
-"""Kinds that say something about names which were not found: only another whole walk can confirm them."""
+"""These kinds depend on names that were not found, so only another whole walk can confirm them."""
 
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _BELOW: Final = """
@@ -24,11 +24,11 @@ WITH RECURSIVE below (id) AS (
 """
 
 _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
-"""What a directory that cannot be read names is not known, nor whose parent it is."""
+"""This leaves out directories whose parent cannot be read, since nobody knows what that names."""
 
 
 def suspicions(book: Book) -> list[Fault]:
-    """All that does not fit together, no more than so many of each kind."""
+    """Return all that does not fit together, with at most FINDINGS_MAX faults from each check."""
     found: list[Fault] = []
     for look in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
         found += islice(look(book), FINDINGS_MAX)
@@ -72,9 +72,10 @@ def _named_twice(book: Book) -> Iterator[Fault]:
 
 
 def _name_to_keep(book: Book, obj: int, names: list[tuple[int, bytes]]) -> tuple[int, bytes]:
-    """Which of a directory's names to go by.
+    """Choose which of a directory's names stays.
 
-    That is the one in the parent that it says, unless one gets to that parent only through the directory itself.
+    That is the name in the parent which the directory records, unless that parent can be reached only through the
+    directory itself.
     """
     parent, via = book.rows("SELECT parent, via FROM object WHERE id = ?", obj)[0]
     order = [where for where in (parent, via) if where and not _leads_through(book, where, obj)]
@@ -86,7 +87,7 @@ def _name_to_keep(book: Book, obj: int, names: list[tuple[int, bytes]]) -> tuple
 
 
 def _leads_through(book: Book, at: int, obj: int) -> bool:
-    """Whether the way on which a directory was reached from the root leads through another one."""
+    """Return whether the path by which the walk has reached ``at`` leads through the directory ``obj``."""
     seen = set()
     while at not in seen and at != ROOT:
         seen.add(at)
@@ -139,7 +140,10 @@ def _links(book: Book) -> Iterator[Fault]:
 
 
 def _indexes(book: Book) -> Iterator[Fault]:
-    """Directories that do not fit their own entries: these are of one moment, and need no second look."""
+    """Yield the directories that do not fit their own entries.
+
+    Each was read at one moment, so no second walk is needed.
+    """
     wrong: dict[int, list[str]] = {}
     for query, text in _INDEX_QUERIES:
         for where, count in islice(book.each(query), FINDINGS_MAX):
@@ -197,9 +201,9 @@ def _count_below(book: Book, obj: int) -> int:
 
 
 def _cycles(book: Book) -> Iterator[Fault]:
-    """Directories that nothing else leads to hang below a cycle, or are part of it.
+    """Yield one fault for each cycle of directories.
 
-    Else would be the root, an orphan, or a nameless directory that cannot be read to the end.
+    A directory is in or below a cycle unless it is reachable from the root, an orphan or an unreadable directory.
     """
     book.rows("CREATE TEMP TABLE IF NOT EXISTS loose (id INTEGER PRIMARY KEY)")
     book.rows("DELETE FROM loose")
@@ -226,9 +230,9 @@ def _cycles(book: Book) -> Iterator[Fault]:
 
 
 def _round_of(book: Book, start: int) -> dict[int, tuple[int, bytes]]:
-    """The cycle that one gets to by going up from a directory: each one's parent in it, and its name there.
+    """Go up from a directory to a cycle, and return each member's parent and its name there.
 
-    None, if the way up ends: damage can be of any kind.
+    The result is empty if the way up ends, which damage can cause.
     """
     up: dict[int, tuple[int, bytes]] = {}
     at = start

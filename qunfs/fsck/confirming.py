@@ -1,9 +1,8 @@
-"""The second look: whether a suspicion is so at one moment, as a quorum shows it.
+"""A suspicion becomes a fault only if a quorum shows it at one moment.
 
-Where two or three objects contradict each other, one joint query shows them as they are together.  Where names are
-missing, the walk is made once more: when its object has not changed from before that walk until after it, and no
-directory has moved, the names that the second walk found are all there are.  A directory that cannot be read may name
-anything: while there is one, no name is known to be missing.
+If two or three objects contradict each other, one joint query shows them together.  If an object lacks names, the walk
+is made again.  That walk has found all its names if the object has not changed and no directory has moved meanwhile.
+An unreadable directory may name anything, so while there is one, no name is known to be missing.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -20,7 +19,7 @@ from qunfs.scan.namespace_database import Book
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, generation, replies
 
 WALKS_MAX: Final = 3
-"""Walks that are made to confirm something while directories move."""
+"""At most so many walks are made to confirm a fault while directories move."""
 
 _TOGETHER: Final = 64
 _LOOSE: Final = "SELECT id FROM object WHERE via = 0 AND state IN (1, 3)"
@@ -28,7 +27,7 @@ _UNREAD: Final = "SELECT count(*) FROM object WHERE directory AND (state = 3 OR 
 
 
 async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
-    """Those of the faults that are so, of the kinds that one look can confirm."""
+    """Return the faults that a second query confirms.  Those that need a second walk are left out."""
     wanted = [fault for fault in faults if fault.kind not in OF_THE_WALK]
     found: list[Fault] = []
     for start in range(0, len(wanted), _TOGETHER):
@@ -41,7 +40,7 @@ async def confirmed(core: QueryUpdate, faults: Iterable[Fault]) -> list[Fault]:
 
 
 def _look(fault: Fault) -> Call:
-    """What shows everything that a fault is about at one moment."""
+    """Return a query that shows, at one moment, everything that a fault is about."""
     if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
         method, argument = ("fsck.rows", (b"", 1)) if is_directory(fault.obj) else ("attr.getattr", None)
         return query_call(SUPERUSER, method, fault.obj, argument)
@@ -52,14 +51,14 @@ def _look(fault: Fault) -> Call:
 
 
 def names_call(obj: int, pairs: Sequence[tuple[int, bytes]]) -> Call:
-    """An object and some names, at one moment."""
+    """Return a query that shows an object and some names at one moment."""
     objects = {obj, *[where for where, _ in pairs]}
     assert len(objects) <= DEFAULT_LIMITS.objects_per_operation_max
     return Call("fsck.names", tuple((o, type_of(o)) for o in objects), pack((obj, tuple(pairs))), SUPERUSER)
 
 
 def _holds(fault: Fault, reply: Reply | None) -> bool:
-    """Whether what was seen is still so."""
+    """Return whether a reply still shows the fault."""
     if reply is None:
         return True  # what it is about makes no sense, so that nothing speaks against it
     if fault.kind in (Kind.INDEX, Kind.UNREADABLE):
@@ -83,9 +82,10 @@ def _holds(fault: Fault, reply: Reply | None) -> bool:
 
 
 class SecondWalk:
-    """Confirms what only another walk can.
+    """A second walk confirms the faults that no single query can.
 
-    ``unsettled`` counts what kept changing, ``unread`` the directories that keep anything from being confirmed.
+    ``unsettled`` counts the objects that kept changing.  ``unread`` counts the unreadable directories, which keep
+    anything from being confirmed.
     """
 
     def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
@@ -93,7 +93,7 @@ class SecondWalk:
         self.unsettled = self.unread = 0
 
     async def confirmed(self, first: Book, faults: Iterable[Fault]) -> list[Fault]:
-        """Those of the faults that are so, as the last walk saw them."""
+        """Return the faults that another walk confirms, as the last walk saw them."""
         suspected = {fault.key: fault for fault in faults if fault.kind in OF_THE_WALK}
         before = {obj: ctime for obj, ctime in await self._ctimes(suspected.values()) if ctime is not None}
         for attempt in range(WALKS_MAX):
@@ -123,7 +123,7 @@ class SecondWalk:
         return []
 
     async def _ctimes(self, faults: Iterable[Fault]) -> list[tuple[int, Any]]:
-        """The ctime of each object, None of what is not there."""
+        """Return each object with its ctime, or with None if it is not there."""
         objects = sorted({fault.obj for fault in faults})
         found: list[tuple[int, Any]] = []
         for start in range(0, len(objects), _TOGETHER):

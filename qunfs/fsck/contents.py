@@ -1,7 +1,7 @@
-"""The contents folder of a client, held against the namespace while nobody mounts with it.
+"""This module compares a client's contents folder with the namespace, while nobody mounts with that folder.
 
-Contents of what is no file of this store any more are moved aside, to ``FOLDER/lost+found``, and not deleted: somebody
-may want to see them first.  What is missing cannot be made again.
+Contents that no longer belong to a file of this store are moved to ``FOLDER/lost+found``.  They are not deleted,
+because somebody may want to see them first.  Missing contents cannot be repaired.
 """
 
 import os
@@ -30,9 +30,9 @@ _TOGETHER: Final = 256
 
 
 class ContentsCheck:
-    """The check of one folder; holds its lock, so that nobody can mount with it meanwhile.
+    """This checks one folder.  It holds the folder's lock, so that nobody can mount with it meanwhile.
 
-    Raises LocalError when it is foreign, or a mount has it or has left updates there that the replicas may lack.
+    Raises LocalError if the folder is another cluster's or in use, or has updates that a mount has not sent.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class ContentsCheck:
         self._store = open_folder(folder)
         self.files = 0
         self.shortened: list[int] = []
-        """Files of which a power cut has taken an unsynced end.  That is no fault: they can be used."""
+        """A power cut has taken an unsynced end from these files.  That is no fault, since they can be used."""
         try:
             if JournalFile(folder).backlog().entries:
                 raise LocalError(f"contents folder {folder} holds updates that its last mount has not sent: mount it")
@@ -55,7 +55,7 @@ class ContentsCheck:
         self._store.close()
 
     async def faults(self, book: Book) -> list[Fault]:
-        """Contents without a file, and files whose contents are missing or short."""
+        """Return the contents without a file, and the files whose contents are missing or short."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
         for obj, path in self._contents():
@@ -69,7 +69,7 @@ class ContentsCheck:
         return found[:FINDINGS_MAX]
 
     def _contents(self) -> Iterator[tuple[int, Path]]:
-        """Ids and paths of all content files."""
+        """Yield the id and path of each content file."""
         try:
             for folder in sorted((self._folder / "data").iterdir()):
                 for path in sorted(folder.iterdir()) if folder.is_dir() else ():
@@ -138,7 +138,7 @@ class ContentsCheck:
                 os.close(fd)
 
     def move_aside(self, faults: Sequence[Fault]) -> None:
-        """Contents without a file go into a folder beside the others."""
+        """Move contents without a file into the folder's ``lost+found``."""
         aside = self._folder / ASIDE
         for fault in faults:
             if fault.kind is not Kind.CONTENTS:
@@ -153,13 +153,13 @@ class ContentsCheck:
 
 
 def _free(path: Path) -> Path:
-    """A path that nothing is at, this one or one with a number."""
+    """Return the path if nothing is there, or else the path with an unused number."""
     paths = chain([path], (path.with_name(f"{path.name}.{number}") for number in count(1)))
     return next(one for one in paths if not os.path.lexists(one))
 
 
 def object_of(folder: str, name: str) -> int | None:
-    """The id that a content file is named after, if it is one."""
+    """Return the id that a content file is named after, or None if the name is no id."""
     if len(name) != 16 or not set(name) <= set("0123456789abcdef"):
         return None
     obj = int(name, 16)

@@ -1,4 +1,4 @@
-"""What a check finds, and what became of it."""
+"""These types say what a check has found, and what became of it."""
 
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -8,45 +8,47 @@ from qunfs.scan.census import ReplicaState as ReplicaState
 from qunfs.scan.noted import NotedFile
 
 FINDINGS_MAX: Final = 10_000
-"""Faults of one kind that one check goes into: what a person or program reads, and memory holds.  The next check goes
-on where a repair has ended."""
+"""One check handles at most so many faults of a kind, which bounds its memory and its report.
+
+After a repair, the next check finds the rest.
+"""
 
 
 class Kind(StrEnum):
-    """What is wrong."""
+    """A fault's kind says what is wrong."""
 
     DANGLING = "dangling-entry"
-    """A name whose object is not there."""
+    """A name leads to an object that is not there."""
     TYPE = "wrong-type"
-    """An entry that says another type than its object."""
+    """An entry records another type than its object has."""
     TWICE = "directory-named-twice"
     PARENT = "wrong-parent"
-    """A directory that says another parent than the one which names it."""
+    """A directory records another parent than the one that names it."""
     LINKS = "wrong-link-count"
     INDEX = "directory-index"
     """Cookies, counters or the link count of a directory do not fit its entries."""
     ORPHAN = "orphan"
-    """An object that no name leads to."""
+    """No name leads to an object."""
     CYCLE = "directory-cycle"
-    """Directories that name each other and that no name outside leads to."""
+    """Directories name each other, and no name outside leads to them."""
     UNREADABLE = "unreadable"
-    """An object whose rows make no sense."""
+    """An object's rows make no sense."""
     CONTENTS = "contents-without-file"
-    """Local contents of what is no file, or another client's by now."""
+    """Local contents belong to no file, or their file has moved to another store."""
     NO_CONTENTS = "file-without-contents"
-    """A file whose contents should be here."""
+    """A file's contents should be in this folder, and are not."""
     SHORT_CONTENTS = "file-with-short-contents"
-    """A file of which the contents here have lost their end, and no power cut explains it."""
+    """A file's local contents have lost their end, and no power cut explains it."""
     LOST_BLOCKS = "file-with-lost-blocks"
-    """A file with replicated contents of which a part is on no server, or makes no sense."""
+    """A part of a file's replicated contents is on no server, or makes no sense."""
     COPIES = "too-few-copies"
-    """Blocks that fewer than t+b+1 servers have."""
+    """Fewer than t+b+1 servers have some blocks."""
     REPLICA = "replica-contradicts"
     """A replica said what a correct one does not say."""
 
 
 class Fate(StrEnum):
-    """What became of a fault."""
+    """A fault's fate says whether it was repaired."""
 
     LEFT = "left"
     REPAIRED = "repaired"
@@ -54,7 +56,7 @@ class Fate(StrEnum):
 
 @dataclass(slots=True)
 class Fault:
-    """One thing that is wrong: of an object, of an entry of a directory, or of a replica."""
+    """A fault is one thing that is wrong with an object, an entry of a directory, or a replica."""
 
     kind: Kind
     obj: int
@@ -62,40 +64,40 @@ class Fault:
     name: bytes = b""
     text: str = ""
     seen: tuple[int, ...] = ()
-    """The numbers that were seen, which a repair depends on; their meaning is the kind's."""
+    """A repair depends on these numbers that were seen.  Their meaning depends on the kind."""
     keep: tuple[int, bytes] | None = None
-    """Of a directory named twice: the name that stays, by directory."""
+    """If a directory is named twice, this is the parent and the name that stay."""
     path: str = ""
     fate: Fate = Fate.LEFT
     why: str = ""
-    """Why it was left, if a repair was tried, or what the repair did."""
+    """If a repair was tried, this says what it did or why it did nothing."""
 
     @property
     def key(self) -> tuple[Kind, int, int, bytes]:
-        """What it is about, whatever was seen of it."""
+        """Return what identifies the fault from one walk to the next."""
         return self.kind, self.obj, self.where, self.name
 
 
 @dataclass(slots=True)
 class Report:
-    """All that a check has to say."""
+    """A report has all that a check has to say."""
 
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    """What is worth saying and no fault."""
+    """These lines are worth saying, but are no faults."""
     replicas: list[ReplicaState] = field(default_factory=list)
     directories: int = 0
     files: int = 0
     entries: int = 0
     contents: int = 0
     unseen: int = 0
-    """Objects of which some replicas have a newer version than a quorum shows."""
+    """So many objects have a newer version at some replicas than a quorum shows."""
     litter: dict[int, int] = field(default_factory=dict)
-    """By a client's number, how many objects it has littered at least."""
+    """For each client's number, this says how many objects it has littered at least."""
     lost_bytes: list[NotedFile] = field(default_factory=list)
     """These files are no faults: the namespace is sound, and only their users can say what is to become of them."""
 
     @property
     def left(self) -> int:
-        """Faults that are still there."""
+        """Return how many faults are not repaired."""
         return sum(fault.fate is Fate.LEFT for fault in self.faults)

@@ -1,7 +1,7 @@
-"""Repairs of what is safe to repair; each says what was seen, and does nothing when that is no longer so.
+"""This module repairs what is safe to repair.
 
-Nothing is deleted but names that name nothing and second names of directories.  What no name leads to gets one in
-``/lost+found``.
+Each repair names what the check has seen, and does nothing if that has changed.  Only names without an object and
+second names of directories are deleted.  An object without a name gets one in ``/lost+found``.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ from qunfs.scan.walk import SUPERUSER, generation
 LOST_AND_FOUND: Final = b"lost+found"
 
 _ORDER: Final = (Kind.DANGLING, Kind.TYPE, Kind.PARENT, Kind.TWICE, Kind.LINKS, Kind.INDEX, Kind.ORPHAN, Kind.CYCLE)
-"""Names first, then what is counted and ordered by them, then what has lost its name."""
+"""Names are repaired first, then the counts and indexes that depend on them, and then objects without a name."""
 
 _DONE: Final = {
     Kind.DANGLING: "the name was removed",
@@ -35,7 +35,7 @@ _DONE: Final = {
 }
 
 _ATTEMPTS: Final = 8
-"""How often a repair starts over because some directory has moved meanwhile."""
+"""A repair starts over at most so often because some directory has moved meanwhile."""
 
 
 class Repairs:
@@ -61,7 +61,7 @@ class Repairs:
         self._lost_and_found: int | None = None
 
     async def run(self, faults: list[Fault]) -> None:
-        """Repair what can be; each fault then says what became of it."""
+        """Repair what can be repaired, and note in each fault what became of it."""
         for kind in _ORDER:
             some = [fault for fault in faults if fault.kind is kind]
             for done, fault in enumerate(some):
@@ -86,7 +86,7 @@ class Repairs:
             fault.why = f"refused: {reply.status.name}"
 
     async def _obstacle(self, fault: Fault) -> str | None:
-        """Why a fault cannot be repaired, if that is known beforehand."""
+        """Return why a fault cannot be repaired, if that is known beforehand."""
         if fault.kind is Kind.TWICE and fault.keep is None:
             return "no name of the root directory can stay: somebody has to look at it"
         if fault.kind is Kind.DANGLING and is_valid(fault.obj):
@@ -140,7 +140,7 @@ class Repairs:
         )
 
     async def _open_cycle(self, fault: Fault) -> Reply:
-        """Move one directory of a cycle out of it, as anybody might."""
+        """Move one directory out of its cycle, by an ordinary rename."""
         target = await self._find_lost_and_found()
         assert target is not None
         new_name = lost_name(fault.obj)
@@ -150,7 +150,7 @@ class Repairs:
         return Reply(got.status)
 
     async def _moving(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
-        """Try with the topology's generation, and again when that has moved on meanwhile."""
+        """Make an attempt with the topology's generation, and repeat it if that has changed meanwhile."""
         now = await generation(self._core)
         for _ in range(_ATTEMPTS):
             reply = await attempt(now)
@@ -160,10 +160,10 @@ class Repairs:
         return reply
 
     async def _find_lost_and_found(self) -> int | None:
-        """The directory, made if there is none; None when the name is taken by something else.
+        """Return ``/lost+found``, which is made if need be, or None if it cannot be used.
 
-        That is also a directory of somebody who is neither superuser nor owner of the root directory: what is put there
-        is its owner's to take away.
+        It must be a directory of the superuser or of the root directory's owner.  Any other owner could take away what
+        is put there.
         """
         if self._lost_and_found is None:
             got = await self._service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)

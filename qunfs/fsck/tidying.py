@@ -1,4 +1,4 @@
-"""Old receipts and sessions in idle objects.  They go with any update, so those that hold many are given one."""
+"""Any update drops an object's old receipts and sessions.  So idle objects that hold many are given an update."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -13,11 +13,11 @@ from qunfs.scan.lagging import refresh
 from qunfs.scan.walk import SUPERUSER, replies
 
 WORTH_BYTES: Final = 1024
-"""The update leaves a version and an entry of its own."""
+"""Fewer bytes are not worth an update, which leaves a version and an entry of its own."""
 
 
 async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
-    """Go through the namespace as root; how many objects got an update."""
+    """Go through the namespace as root, and return how many objects got an update."""
     ids = listing.present
     untidy: set[int] = set()
     for start in range(0, len(ids), TOGETHER):
@@ -28,6 +28,6 @@ async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str],
 
 
 async def holding_much(core: QueryUpdate, objects: Sequence[int], now_ns: int) -> list[int]:
-    """Those of some objects for which an update is worth it."""
+    """Return the objects that hold enough old rows to be worth an update."""
     said = await replies(core, [query_call(SUPERUSER, OUTDATED, obj, now_ns) for obj in objects])
     return [obj for obj, reply in zip(objects, said, strict=True) if reply and reply.ok and reply.result >= WORTH_BYTES]

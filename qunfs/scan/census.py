@@ -1,11 +1,11 @@
-"""What the single replicas hold: a list of every replica's objects, merged, a page of each at a time.
+"""A census merges the object lists of all replicas, one page of each at a time.
 
-An object counts as being there when more replicas list it than can lie.  As an operation needs a quorum only, most
-replicas lack some versions: that is as it should be, and is counted and no more.  That a replica gives the same version
-another state than more of them than can lie is a contradiction.
+An object counts as being there if more replicas list it than can lie.  An operation needs only a quorum, so most
+replicas lack some versions.  That is normal, and is only counted.  A replica contradicts the others if it gives a
+version another state than more of them do than can lie.
 
-The lists are gone through at the pace of a quorum.  Of a list that is much denser than those, parts are skipped: it is
-a liar's, or full of what a client has sent to few replicas, and nobody can tell which.
+The lists are read at the pace of a quorum.  Parts of a much denser list are skipped.  Such a list is a liar's, or full
+of what a client has sent to few replicas, and nobody can tell which.
 """
 
 from array import array
@@ -29,42 +29,45 @@ from qunfs.scan.litter import Litter
 __all__ = ["BUSY_MAX_S", "EXAMPLES_MAX", "PATIENCE_S", "UNVOUCHED_MAX", "Census", "Replicas"]
 
 BUSY_MAX_S: Final = 10.0
-"""How long it may say for one page that it has had enough of such questions: a correct one has moments later."""
+"""A replica may answer BUSY for so long for one page.  A correct one is ready again within moments."""
 _AGAIN_S: Final = 60.0
-"""After so long, one that was done without is asked again.  Else a liar's endless list could be needed for a quorum."""
+"""A replica that was left out is asked again after so long.
+
+Otherwise a quorum could come to need a liar's endless list.
+"""
 
 UNVOUCHED_MAX: Final = 65_536
-"""Has no effect.  Kept for programs that import it."""
+"""This has no effect, and is kept for programs that import it."""
 
 EXAMPLES_MAX: Final = 5
 _DUE_MAX: Final = 100_000
-"""Objects for which it is noted which replicas lack them; the next check goes on with others."""
+"""For at most so many objects it is noted which replicas lack them.  The next check goes on with others."""
 
 _UNSEEN_MAX: Final = 10_000
-"""Objects that are looked at again because too few replicas have their newest version."""
+"""At most so many objects are looked at again because too few replicas have their newest version."""
 
 _BUSY_S: Final = 0.05
 _PAGE: Final = DEFAULT_LIMITS.roll_entries_max
 _END: Final = (1 << 64) - 1
-"""The last id."""
+"""This is the last id."""
 
 
 @dataclass(slots=True)
 class ReplicaState:
-    """What one replica holds, as compared with what more of them hold than can lie."""
+    """This compares what one replica holds with what more replicas hold than can lie."""
 
     server: int
     answered: bool = False
     objects: int = 0
     behind: int = 0
-    """Objects of which it has an older version, or none: most of them because it was never asked."""
+    """The replica has an older version of so many objects, or none.  Mostly it was never asked about them."""
     due: int = 0
-    """Those of them that it should have: it is one of the replicas that are asked first."""
+    """It should have so many of those, because it is in their preferred quorum."""
     ahead: int = 0
-    """Objects of which it has versions that nobody has completed."""
+    """It has versions of so many objects that nobody has completed."""
     synchronised: int = 0
     examples: list[str] = field(default_factory=list)
-    """Some of what it is behind on."""
+    """These are paths of some objects on which it is behind."""
 
 
 class Contradiction(NamedTuple):
@@ -76,7 +79,7 @@ class Contradiction(NamedTuple):
 
 
 async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply | str:
-    """What a replica says when it is not busy, or why nothing can be had from it."""
+    """Return a replica's reply once it is not busy, or else why there is none."""
     until = trio.current_time() + BUSY_MAX_S
     while True:
         reply = await replicas.ask(server, question, PATIENCE_S)
@@ -90,7 +93,7 @@ async def _answer(replicas: Replicas, server: int, question: Roll) -> RollReply 
 
 
 async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> bool:
-    """Whether more replicas list an object of a user's type than can lie, or too few answer to rule that out."""
+    """Return whether more replicas list an object of a user's type than can lie, or too few answer to rule that out."""
     heard = holders = 0
 
     async def look(server: int) -> None:
@@ -109,33 +112,36 @@ async def may_have_own_objects(replicas: Replicas, quorums: QuorumSystem) -> boo
 
 
 class _Stream:
-    """One replica's objects, in ascending order of ids."""
+    """A stream yields one replica's objects in ascending order of ids."""
 
     def __init__(self, replicas: Replicas, server: int) -> None:
         self._replicas, self.server = replicas, server
         self._ahead: deque[Listed] = deque()
         self.reach = 0
-        """Up to which id its list is known."""
+        """The replica's list is known up to this id."""
         self.failed: str | None = None
         self._again_at = 0.0
 
     @property
     def end_of_page(self) -> int:
-        """Up to which id the next page goes."""
+        """Return the id up to which the next page goes."""
         return self._ahead[_PAGE - 1].obj if len(self._ahead) > _PAGE else self.reach
 
     def take(self, end: int) -> Iterator[Listed]:
-        """Its objects up to an id, as far as they are known.  The list goes on behind that id."""
+        """Yield the known objects up to an id.  The list then goes on behind that id."""
         self.reach = max(self.reach, end)
         while self._ahead and self._ahead[0].obj <= end:
             yield self._ahead.popleft()
 
     def stop(self, why: str) -> None:
-        """Do without it for a while."""
+        """Leave the replica out for a while."""
         self.failed, self._again_at = why, trio.current_time() + _AGAIN_S
 
     async def fill(self) -> None:
-        """Get two pages ahead.  What quorums hold cannot make one list twice as dense as those of a quorum."""
+        """Fetch until two pages are at hand.
+
+        Objects that quorums hold cannot make one list twice as dense as those of a quorum.
+        """
         if trio.current_time() >= self._again_at:
             self.failed = None
         while len(self._ahead) < 2 * _PAGE and self.reach < _END and self.failed is None:
@@ -157,7 +163,7 @@ class _Stream:
 
 
 class Census:
-    """The lists of all replicas, held against each other."""
+    """A census compares the lists of all replicas."""
 
     def __init__(
         self,
@@ -175,23 +181,27 @@ class Census:
         self._replicas, self._quorums, self._on_progress = replicas, quorums, on_progress
         self.states = [ReplicaState(server) for server in range(quorums.n)]
         self.due: dict[int, int] = {}
-        """Per object the bitmap of the replicas that are asked first and are behind, as far as the lists show."""
+        """For each object, this is the bitmap of the replicas in its preferred quorum whose lists show them to be
+        behind.
+        """
         self.unseen: list[int] = []
-        """Objects whose newest version so few replicas list that a quorum need not see it."""
+        """So few replicas list the newest version of these objects that a quorum need not see it."""
         self.doubts: list[tuple[int, int]] = []
-        """(object, replica) where the replica gave the version of more than can lie another state."""
+        """In each pair of object and replica, the replica gives a version another state than more replicas do than can
+        lie.
+        """
         self.examples: list[list[int]] = [[] for _ in range(quorums.n)]
         self.failures: dict[int, str] = {}
-        """Why replicas are left out now.  When the lists end, the others are a quorum."""
+        """This says why each replica is left out now.  When the lists end, the others are a quorum."""
         self.skipped: set[int] = set()
-        """Those that answer, of whose lists parts were skipped."""
+        """These replicas answer, but parts of their lists were skipped."""
         self.litter = Litter(replicas, quorums)
         self.on_absent: Callable[[int, bool], None] | None = None
-        """Gets each id of the namespace that more than can lie list without state, and whether a quorum does."""
+        """This gets each id that more replicas list without state than can lie, and whether a quorum does."""
 
     @property
     def answering(self) -> list[int]:
-        """The replicas that have not been left out."""
+        """Return the replicas that have not been left out."""
         return [server for server in range(self._quorums.n) if server not in self.failures]
 
     async def take(self, add: Callable[[Sequence[int]], None]) -> None:
@@ -225,7 +235,10 @@ class Census:
         self.failures = {stream.server: stream.failed for stream in streams if stream.failed is not None}
 
     def _end_of_step(self, streams: Sequence[_Stream]) -> int:
-        """How far the next pages of a quorum go.  That uses up a page of a correct replica, and so the steps end."""
+        """Return the id up to which the next pages of a quorum go.
+
+        That uses up a page of a correct replica, so the steps come to an end.
+        """
         ends = {stream.server: stream.end_of_page for stream in streams if stream.failed is None}
         last = completing(self._quorums.contains_quorum, sorted(ends, key=ends.__getitem__, reverse=True))
         if last is None:
@@ -234,9 +247,9 @@ class Census:
         return ends[last]
 
     def _weigh(self, obj: int, listings: dict[int, Listed], heard: Sequence[int]) -> bool:
-        """Count what each replica has of an object; whether it is there and of the namespace.
+        """Count what each replica has of an object.  Return whether the object is there and belongs to the namespace.
 
-        ``heard``: the replicas whose lists are known at this id, a quorum at least.
+        ``heard`` are the replicas whose lists are known at this id, which are at least a quorum.
         """
         newest = ZERO_TIMESTAMP
         by_version: dict[LogicalTimestamp, int] = {}
@@ -264,12 +277,13 @@ class Census:
         return is_there
 
     def _is_unused(self, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
-        """Whether a quorum has no record of an object.  A replica that was not heard may have one."""
+        """Return whether a quorum has no record of an object.  A replica that was not heard may have one."""
         return self._quorums.contains_quorum(mask_of([server for server in heard if server not in listings]))
 
     def _may_be_there(self, listings: Mapping[int, Listed]) -> bool:
-        """Whether more than can lie list an object, and no quorum says that nothing is left of it: a removal that is
-        half done may never have been.
+        """Return whether more replicas list an object than can lie, and no quorum says that it is removed.
+
+        A removal that is only half done may never take effect.
         """
         present = mask_of([server for server, listed in listings.items() if listed.present])
         gone = mask_of([server for server, listed in listings.items() if not listed.present])
@@ -301,7 +315,7 @@ class Census:
                 self.doubts += [(obj, server) for server in servers_of(mask)][: _PAGE - len(self.doubts)]
 
     def preferred(self, obj: int) -> int:
-        """The bitmap of the replicas that are asked first about an object."""
+        """Return the bitmap of the replicas that are asked first about an object."""
         return next(self._quorums.views_within(self._quorums.rotated(obj), 1))
 
     def _note_due(self, obj: int, server: int) -> None:
@@ -312,7 +326,7 @@ class Census:
             self.examples[server].append(obj)
 
     async def contradictions(self) -> list[Contradiction]:
-        """Those of the doubts that are there when looked at again."""
+        """Return the doubts that a second look confirms."""
         found: list[Contradiction] = []
         for obj, server in self.doubts:
             listings = await self.listings(obj)
@@ -326,7 +340,9 @@ class Census:
         return found
 
     async def holders(self, obj: int) -> list[int]:
-        """The replicas that hold an object in a later version than that of which more than can lie say it is gone."""
+        """Return the replicas that hold a version of an object which is later than its last removal that no liars can
+        have invented.
+        """
         listings = await self.listings(obj)
         gone: dict[LogicalTimestamp, int] = {}
         for server in range(self._quorums.n):
@@ -338,7 +354,7 @@ class Census:
         return [server for server, listed in sorted(listings.items()) if listed.present and listed.lt > last]
 
     async def listings(self, obj: int) -> dict[int, Listed]:
-        """What each replica that answers says of one object now."""
+        """Return what each replica that answers says of one object now."""
         found: dict[int, Listed] = {}
 
         async def look(server: int) -> None:
@@ -357,13 +373,13 @@ class Census:
 
 
 class Listing(NamedTuple):
-    """The ids of the namespace that replicas list."""
+    """A listing has the ids of the namespace that replicas list."""
 
     present: Sequence[int]
     absent: Sequence[int]
-    """Those that more replicas list without state than can lie."""
+    """More replicas list these without state than can lie."""
     missed: Sequence[int]
-    """Those of the absent ones that no quorum lists so."""
+    """These are absent too, but no quorum lists them so."""
 
 
 async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> Listing:

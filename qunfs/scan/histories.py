@@ -1,4 +1,7 @@
-"""The histories that single replicas show.  A list gives only the newest version, and hides barriers and renewals."""
+"""This module asks single replicas for histories.
+
+Their lists give only the newest version, without barriers and renewals.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Protocol
@@ -14,33 +17,36 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 PATIENCE_S: Final = 10.0
-"""How long a replica may take for a page; one that is stopped or full of work is then done without."""
+"""A replica may take so long for a page.  After that, one that is stopped or overloaded is left out."""
 TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
-"""Histories asked for at once.  The longest ones fill half a reply."""
+"""So many histories are asked for at once.  The longest ones then fill half a reply."""
 _AFTER_QUORUM_S: Final = 1.0
-"""How long the rest is waited for, or a liar could make each question last for all of PATIENCE_S."""
+"""After a quorum has answered, the rest gets so long.
+
+Otherwise a liar could make each question last for all of PATIENCE_S.
+"""
 
 Histories = Mapping[int, ReplicaHistory]
-"""Of one object, by replica."""
+"""This maps each replica to its history of one object."""
 
 
 class Replicas(Protocol):
-    """The replicas one by one, as the driver reaches them."""
+    """The driver implements this to reach the replicas one by one."""
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
-        """What a server, which may lie, replies; None when it does not in time."""
+        """Return the reply of a server, which may lie, or None if it does not come in time."""
 
     def findings(self) -> list[Finding]:
-        """What speaks against servers."""
+        """Return the evidence against servers."""
 
 
 async def histories_of(
     replicas: Replicas, quorums: QuorumSystem, servers: Iterable[int], objects: Sequence[int], patient: bool = False
 ) -> list[Histories]:
-    """What some servers show of up to TOGETHER objects.  Those that do not say in time are missing.
+    """Return what some servers show of up to TOGETHER objects.  Servers that do not answer in time are missing.
 
-    Nothing is given of an object that a correct server has buried: what others still show of it is of no account.
-    ``patient``: a quorum does not shorten that time.
+    An object that a correct server has buried gets no histories, since what others still show of it does not count.
+    With ``patient``, slow servers are waited for even when a quorum has answered.
     """
     question = Query(tuple([QueryItem((obj,), (b"",)) for obj in objects]))
     shown: list[dict[int, ReplicaHistory]] = [{} for _ in objects]
@@ -67,7 +73,7 @@ async def histories_of(
 
 
 def is_at_rest(quorums: QuorumSystem, histories: Histories) -> bool:
-    """Whether the histories of a quorum end in one record that is no barrier (protocol.md, "Settled objects")."""
+    """Return whether a quorum's histories end in one record that is no barrier (protocol.md, "Settled objects")."""
     holders: dict[Candidate, int] = {}
     for server, history in histories.items():
         holders[history.latest] = holders.get(history.latest, 0) | 1 << server

@@ -1,7 +1,7 @@
-"""Replicas that are behind on objects of which they are asked first: looked at again, and brought up to date.
+"""This module finds replicas that are behind although they are in an object's preferred quorum, and updates them.
 
-A new version that changes nothing is given to all replicas.  One that lacks the version before must fetch it for that,
-from the others, as it would for the next change that somebody makes.
+All replicas are given a new version that changes nothing.  One that lacks the version before must then fetch it from
+the others, as it would for any change.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -23,23 +23,23 @@ from qunfs.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.scan.walk import SUPERUSER
 
 _AT_ONCE: Final = 16
-"""Updates under way together."""
+"""So many updates are under way together."""
 _SETTLE_S: Final = 5.0
-"""How long replicas may take to fetch what they lack until it is said that they still lack it."""
+"""Replicas have so long to fetch what they lack, before they are reported as still behind."""
 _LOOK_S: Final = 0.2
 
 Due = dict[int, int]
-"""Per object the bitmap of the replicas that should have its newest version and have not."""
+"""For each object, this is the bitmap of the replicas that should have its newest version and do not."""
 
 
 class Lagging:
-    """Looks again at what a census has noted."""
+    """This looks again at what a census has noted."""
 
     def __init__(self, core: QueryUpdate, replicas: Replicas, quorums: QuorumSystem, census: Census) -> None:
         self._core, self._replicas, self._quorums, self._census = core, replicas, quorums, census
 
     async def still(self, objects: Iterable[int]) -> Due:
-        """Which replicas are behind on these now; one that does not answer is not."""
+        """Return which replicas are behind on these objects now.  One that does not answer is not counted."""
         wanted, found = list(objects), {}
         for start in range(0, len(wanted), TOGETHER):
             for obj, heads in (await self._heads(wanted[start : start + TOGETHER])).items():
@@ -49,7 +49,10 @@ class Lagging:
         return found
 
     async def _heads(self, objects: Sequence[int]) -> dict[int, dict[int, LogicalTimestamp]]:
-        """The newest version of each object at each replica that answers.  One that is behind is often slow, too."""
+        """Return the newest version of each object at each replica that answers.
+
+        This waits for slow replicas, since those are often the ones behind.
+        """
         shown = await histories_of(self._replicas, self._quorums, self._census.answering, objects, patient=True)
         return {
             obj: {server: history.head.src for server, history in histories.items()}
@@ -57,10 +60,11 @@ class Lagging:
         }
 
     async def unseen(self, objects: Sequence[int], forgetful: int) -> list[int]:
-        """Those of some objects whose newest version so few hold that a quorum need not see it, and a client may have.
+        """Return the objects whose newest version a client may have seen, although so few replicas hold it that a
+        quorum need not see it.
 
-        It can have been told of it only if those that hold it made a quorum with some that may have forgotten it;
-        else it is what contention has left.
+        A client can have seen it only if its holders make a quorum with the ``forgetful`` replicas.  Otherwise
+        contention has left it behind.
         """
         found = []
         for start in range(0, len(objects), TOGETHER):
@@ -86,7 +90,7 @@ class Lagging:
         return behind & self._census.preferred(obj)
 
     async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
-        """Have the replicas fetch what they lack; who still lacks what afterwards."""
+        """Have the replicas fetch what they lack, and return what they still lack afterwards."""
         await refresh(self._core, due, lambda done, of: on_progress(f"bringing replicas up to date: {done} of {of}"))
         until = trio.current_time() + _SETTLE_S
         left = await self.still(due)
@@ -97,10 +101,10 @@ class Lagging:
 
 
 async def settle(core: QueryUpdate, obj: int) -> None:
-    """Decide all that is half done of an object.  A query would not: it leaves alone what too few replicas hold.
+    """Decide all half-done updates of an object.  A query would leave alone what too few replicas hold.
 
-    An update does so even if it fails, for a quorum must have nothing later than the established record that it runs
-    on.  So it does not matter which type a client has claimed, or whether the object was ever made or is removed.
+    Even an update that fails does this, because a quorum must have nothing later than the established record that it
+    runs on.  So it does not matter which type a client has claimed, or whether the object was ever made or is removed.
     """
     other = LEASE_TYPE if is_lease_object(obj) else OWN_TYPE if is_own(obj) else COUNTER_TYPE
     kind = type_of(obj) if is_valid(obj) or obj == TOPOLOGY else other
@@ -126,7 +130,7 @@ async def refresh(core: QueryUpdate, ids: Iterable[int], on_progress: Callable[[
 
 
 def by_server(due: Due, n: int) -> list[int]:
-    """How many objects each replica is behind on."""
+    """Return how many objects each replica is behind on."""
     counts = [0] * n
     for mask in due.values():
         for server in servers_of(mask):

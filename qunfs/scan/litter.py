@@ -1,7 +1,7 @@
-"""Who has left what is of no use: updates and repairs that were not finished, and objects that never held anything.
+"""*Litter* is unfinished updates and repairs, and objects that never held anything.  This module finds who left it.
 
 A record bears the number of the client that sent it.  What each replica shows is counted by itself, and a client is
-blamed for no more than a correct one has shown.
+blamed for no more than a correct replica has shown.
 """
 
 from collections import Counter, defaultdict
@@ -15,25 +15,25 @@ from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 from qunfs.scan.histories import TOGETHER, Histories, Replicas, histories_of
 
 SAMPLE: Final = 1024
-"""Of one client's objects in one list, so many are looked at closely."""
+"""In one replica's list, so many objects of each client are looked at closely."""
 _CLIENTS_MAX: Final = 4096
-"""In one list: a liar can invent any number."""
+"""At most so many clients are counted in one list, because a liar can invent any number."""
 
 
 class Litter:
-    """Collects evidence; :meth:`by_client` says what it amounts to."""
+    """This collects evidence, and :meth:`by_client` says what it amounts to."""
 
     def __init__(self, replicas: Replicas, quorums: QuorumSystem) -> None:
         self._replicas, self._quorums = replicas, quorums
         self._counts: list[Counter[int]] = [Counter() for _ in range(quorums.n)]
-        """By replica and client: objects that the list shows to be useless."""
+        """For each replica and client, this counts the objects that the list shows to be useless."""
         self._examined: list[dict[int, int]] = [{} for _ in range(quorums.n)]
-        """By replica and object: the client that the history shows to have littered."""
+        """For each replica and object, this has the client that the history shows to have littered."""
         self._suspects: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(quorums.n)]
-        """By replica and client: objects that seem to be left unfinished."""
+        """For each replica and client, this has the objects that seem to be left unfinished."""
 
     def listed(self, obj: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> None:
-        """What the lists of the servers ``heard`` say of an object."""
+        """Take note of what the lists of the servers in ``heard`` say of an object."""
         for server, (_, lt, present) in listings.items():
             if lt.time == 1 and not present and not is_lease_object(obj):  # its first version, and nothing in it
                 self._count(server, lt.client)
@@ -43,7 +43,7 @@ class Litter:
                     suspects[lt.client].append(obj)
 
     def _lack(self, server: int, listings: Mapping[int, Listed], heard: Sequence[int]) -> bool:
-        """Whether so many lists lack a server's version that no quorum had it."""
+        """Return whether so many lists lack a server's version that no quorum can have had it."""
         lt = listings[server].lt
         behind = [other for other in heard if other not in listings or listings[other].lt < lt]
         return lt != ZERO_TIMESTAMP and self._quorums.contains_repairable(mask_of(behind))
@@ -54,7 +54,7 @@ class Litter:
             counts[client] += 1
 
     async def examine_listed(self, servers: Sequence[int]) -> None:
-        """Look closely at what the lists have made suspect, unless only liars may suspect its client."""
+        """Look closely at the suspect objects of each client that more replicas suspect than can lie."""
         objects: set[int] = set()
         for client in {client for suspects in self._suspects for client in suspects}:
             accusers = [s for s in range(self._quorums.n) if client in self._suspects[s] or client in self._counts[s]]
@@ -63,7 +63,7 @@ class Litter:
         await self.examine(sorted(objects), servers)
 
     async def examine(self, objects: Sequence[int], servers: Sequence[int]) -> None:
-        """Count what is unfinished at two looks in a row: at one, it may be under way."""
+        """Count what is unfinished at two looks in a row.  At a single look, it may just be under way."""
         for start in range(0, len(objects), TOGETHER):
             some = objects[start : start + TOGETHER]
             first = await self._unfinished(some, servers)
@@ -81,7 +81,10 @@ class Litter:
         }
 
     def _is_unfinished(self, obj: int, record: Candidate, histories: Histories) -> bool:
-        """A repairable set has a correct member of every quorum, which would show the record or what came of it."""
+        """Return whether a repairable set shows neither a record nor what came of it.
+
+        Such a set has a correct member of every quorum.
+        """
         if record.kind is Kind.BARRIER:
             without = [server for server, history in histories.items() if history.latest.lt <= record.lt]
         else:
@@ -98,7 +101,7 @@ class Litter:
                     self._examined[server][obj] = history.head.src.client
 
     def by_client(self) -> dict[int, int]:
-        """By a client's number, how many objects it has littered at least."""
+        """Return for each client's number how many objects it has littered at least."""
         # the greater of the two, for an object may be in both
         tallies = [counts | Counter(one.values()) for counts, one in zip(self._counts, self._examined, strict=True)]
         found = {}

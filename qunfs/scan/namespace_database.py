@@ -1,6 +1,7 @@
-"""What a check has seen of the namespace: a temporary database, so that memory stays bounded however much there is.
+"""A scan keeps what it has seen in a temporary database, so that its memory stays bounded.
 
-Ids and cookies are 64-bit words; the database knows signed ones only, so that what no id can be becomes negative.
+Ids and cookies are unsigned 64-bit words, and the database has only signed ones.  So a word that is too large for an id
+becomes negative.
 """
 
 import sqlite3
@@ -15,10 +16,10 @@ from qunfs.objects.state import Attributes, DirectoryHeader, Entry
 from qunfs.scan.noted import NotedFile
 
 CACHE_KIB: Final = 64 * 1024
-"""What the database holds in memory; the rest lies in a temporary file that goes away with the process."""
+"""The database holds so much in memory.  The rest is in a temporary file that goes away with the process."""
 
 _DEPTH_MAX: Final = 1 << 12
-"""Names in a path that is shown."""
+"""A path that is shown has at most so many names."""
 
 _LISTED_TOGETHER: Final = 1024
 
@@ -37,7 +38,7 @@ CREATE TABLE cookie (dir INTEGER, cookie INTEGER, name BLOB, PRIMARY KEY (dir, c
 
 
 class State(IntEnum):
-    """How far the check is with an object."""
+    """An object's state says what the scan has found out about it."""
 
     PENDING = 0
     PRESENT = 1
@@ -46,14 +47,14 @@ class State(IntEnum):
 
 
 def signed(word: int) -> int:
-    """A 64-bit word as the database holds it."""
+    """Return a 64-bit word as the database holds it."""
     return word - (1 << 64) if word >> 63 else word
 
 
 class Book:
-    """Objects, entries and cookies as quorums gave them; ``via`` is the directory that led to an object first.
+    """The book is a scan's database.  It has objects, entries and cookies as quorums gave them.
 
-    It is 0 for what has not been reached from the root.
+    An object's ``via`` is the directory that first led to it, or 0 if it has not been reached from the root.
     """
 
     def __init__(self, n: int) -> None:
@@ -73,22 +74,22 @@ class Book:
         self._db.close()
 
     def rows(self, query: str, *values: object) -> list[Any]:
-        """All rows of a query that gives few."""
+        """Return all rows of a query that gives few."""
         return self._db.execute(query, values).fetchall()
 
     def each(self, query: str, *values: object) -> Iterator[Any]:
-        """Rows of a query one by one; nothing may be written meanwhile."""
+        """Yield the rows of a query one by one.  Nothing may be written meanwhile."""
         return iter(self._db.execute(query, values))
 
     def number(self, query: str, *values: object) -> int:
-        """The number that a query gives."""
+        """Return the one number that a query gives."""
         found: int = self._db.execute(query, values).fetchone()[0]
         return found
 
     # ---- what is to be looked at
 
     def add(self, objects: Iterable[int], via: int) -> None:
-        """Objects to look at; one that is reached from the root stays so."""
+        """Add objects that are to be read.  One that was reached from the root keeps its ``via``."""
         self._db.executemany(
             "INSERT INTO object (id, residue, directory, via) VALUES (?, ?, ?, ?) "
             "ON CONFLICT (id) DO UPDATE SET via = excluded.via WHERE via = 0",
@@ -96,11 +97,11 @@ class Book:
         )
 
     def note_listed(self, objects: Sequence[int]) -> None:
-        """Objects that replicas say are there."""
+        """Record objects that the replicas list."""
         self._db.executemany("INSERT OR IGNORE INTO listed VALUES (?)", [(obj,) for obj in objects])
 
     def unreached(self) -> Iterator[int]:
-        """The listed objects that nothing has led to; these may be added meanwhile."""
+        """Yield the listed objects that no name has led to.  The caller may add them meanwhile."""
         query = (
             "SELECT id FROM listed WHERE id > ? AND id NOT IN (SELECT id FROM object) "
             f"ORDER BY id LIMIT {_LISTED_TOGETHER}"
@@ -111,7 +112,7 @@ class Book:
                 yield after
 
     def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
-        """(id, via) of objects to look at, those with one preferred quorum next to each other."""
+        """Return id and ``via`` of objects that are to be read, ordered by their preferred quorums."""
         return self.rows(
             "SELECT id, via FROM object WHERE state = 0 AND directory = ? ORDER BY residue LIMIT ?", directories, most
         )
@@ -119,11 +120,11 @@ class Book:
     # ---- what was seen
 
     def settle(self, obj: int, state: State) -> None:
-        """An object that there is no more to say of."""
+        """Record the state of an object that is absent or unreadable."""
         self._db.execute("UPDATE object SET state = ? WHERE id = ?", (state, obj))
 
     def take_file(self, obj: int, attributes: fattr3) -> None:
-        """A file of any type but directory."""
+        """Record a file of any type but directory."""
         seen = (attributes.type, attributes.nlink, signed(attributes.size), attributes.ctime, attributes.store)
         self._db.execute(
             "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ? WHERE id = ?",
@@ -131,7 +132,10 @@ class Book:
         )
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
-        """A directory, all of whose entries and cookies are here; ``torn``: as they were at different moments."""
+        """Record a directory whose entries and cookies are all recorded.
+
+        ``torn`` says that it changed while it was read.
+        """
         seen = (attributes.type, attributes.nlink, attributes.ctime)
         counted = (signed(header.parent), signed(header.next_cookie), header.entries)
         self._db.execute(
@@ -141,7 +145,7 @@ class Book:
         )
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:
-        """Entries of a directory, and what they name to be looked at."""
+        """Record entries of a directory, and add their objects to those that are to be read."""
         self._db.executemany(
             "INSERT OR REPLACE INTO entry VALUES (?, ?, ?, ?, ?)",
             [(where, name, signed(entry.obj), entry.type, signed(entry.cookie)) for name, entry in entries],
@@ -149,21 +153,21 @@ class Book:
         self.add([entry.obj for _, entry in entries if is_valid(entry.obj)], where if via else 0)
 
     def take_cookies(self, where: int, cookies: Sequence[tuple[int, bytes]]) -> None:
-        """Cookies of a directory."""
+        """Record cookies of a directory."""
         self._db.executemany(
             "INSERT OR REPLACE INTO cookie VALUES (?, ?, ?)",
             [(where, signed(cookie), name) for cookie, name in cookies],
         )
 
     def forget_directory(self, where: int) -> None:
-        """Start over with a directory; what it named stays to be looked at."""
+        """Drop a directory's entries and cookies, to read it again.  Its objects are still to be read."""
         self._db.execute("DELETE FROM entry WHERE dir = ?", (where,))
         self._db.execute("DELETE FROM cookie WHERE dir = ?", (where,))
 
     # ---- for people
 
     def counts(self) -> tuple[int, int, int]:
-        """How many directories and other objects there are, and entries."""
+        """Return the numbers of directories, of other objects, and of entries."""
         objects = "SELECT count(*) FROM object WHERE state = 1 AND directory = ?"
         return self.number(objects, True), self.number(objects, False), self.number("SELECT count(*) FROM entry")
 
@@ -173,7 +177,7 @@ class Book:
         return sorted((NotedFile(obj, self.path(obj), loss) for obj, loss in rows), key=lambda file: file.path)
 
     def path(self, obj: int) -> str:
-        """A path of an object, if names lead to it from the root; from the nearest nameless directory otherwise."""
+        """Return a path of an object.  It starts at the root, or else at the nearest object without a name."""
         parts: list[str] = []
         seen = set()
         at = obj
@@ -193,11 +197,11 @@ class Book:
         return "/".join([start, *reversed(parts)]) or "/"
 
     def path_of(self, where: int, name: bytes) -> str:
-        """The path of an entry."""
+        """Return the path of an entry."""
         return f"{self.path(where).rstrip('/')}/{printable(name)}"
 
 
 def printable(name: bytes) -> str:
-    """A name for a terminal: no control characters, whatever somebody has put into it."""
+    """Return a name without control characters, so that a terminal can show it."""
     text = name.decode(errors="surrogateescape")
     return "".join(c if c.isprintable() and c != "\\" else repr(c)[1:-1] for c in text)

@@ -1,8 +1,8 @@
-"""The walk over everything that names lead to, through quorums.
+"""A walk reads everything that names lead to, through quorums.
 
-A page of rows shows a directory's entries and cookies as they are; many directories or the attributes of many files
-travel together, and what has different preferred quorums goes at once.  A directory of several pages is read again when
-it has changed in between, which its ctime shows.
+A page of rows shows a directory's entries and cookies as they are stored.  One message asks for many directories or for
+the attributes of many files, and messages to different preferred quorums go at once.  A directory of several pages is
+read again if its ctime has changed between them.
 """
 
 import struct
@@ -37,32 +37,32 @@ SUPERUSER: Final = Credentials(0, 0)
 
 _DIRECTORIES_TOGETHER: Final = 16
 _PAGE_BYTES: Final = 64 * 1024
-"""Of one of several directories: together they stay below Limits.reply_bytes_max."""
+"""Each of several directories in one message gets so many bytes.  Together they stay below Limits.reply_bytes_max."""
 _LONG_PAGE_BYTES: Final = 512 * 1024
-"""Of a directory that has a message to itself."""
+"""A directory that has a message to itself gets so many bytes."""
 _FILES_TOGETHER: Final = 256
-"""Limits.queries_per_message_max."""
+"""This is Limits.queries_per_message_max."""
 _MESSAGES_AT_ONCE: Final = 8
 _READINGS_MAX: Final = 4
-"""How often a directory is read again that changes while it is read."""
+"""A directory that keeps changing is read at most so often."""
 
 
 class Walk:
-    """Reads what the book says is to be looked at, and what that leads to, until nothing is left."""
+    """A walk reads the pending objects of a book, and all that they lead to."""
 
     def __init__(self, core: QueryUpdate, book: Book, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._book, self._n, self._on_progress = core, book, n, on_progress
         self._seen = 0
         self.mistyped: list[int] = []
-        """Some of the nameless objects that are of another type than their ids say."""
+        """These are some of the nameless objects that are of another type than their ids say."""
 
     async def from_root(self) -> None:
-        """Everything that names lead to."""
+        """Read everything that names lead to."""
         self._book.add([ROOT], via=ROOT)
         await self._drain()
 
     async def from_ids(self, objects: Iterable[int]) -> None:
-        """Objects of which only the ids are known, and what they lead to."""
+        """Read objects of which only the ids are known, and what they lead to."""
         some: list[int] = []
         for obj in objects:
             some.append(obj)
@@ -91,7 +91,7 @@ class Walk:
         objects: Sequence[tuple[int, int]],
         together: int,
     ) -> None:
-        """Work on objects; a share of it has one preferred quorum and goes into one message."""
+        """Run work on all objects at once, in parts that each have one preferred quorum and fit into one message."""
         async with trio.open_nursery() as nursery:
             for _, group in groupby(objects, key=lambda pair: pair[0] % self._n):
                 alike = list(group)
@@ -99,7 +99,10 @@ class Walk:
                     nursery.start_soon(work, alike[start : start + together])
 
     async def _unreadable(self, obj: int, via: int) -> None:
-        """Any client can make an object of a wrong type on an unused id.  That is no part of the namespace."""
+        """Record an object that cannot be read.
+
+        A nameless one of a wrong type counts as absent, since any client can make that on an unused id.
+        """
         state = State.UNREADABLE
         if not via and await _is_mistyped(self._core, obj):
             state = State.ABSENT
@@ -146,7 +149,7 @@ class Walk:
 
 
 class _Reading:
-    """One directory, page by page."""
+    """This reads one directory page by page."""
 
     def __init__(self, book: Book, obj: int, via: int) -> None:
         self._book, self._obj, self._via = book, obj, via
@@ -155,7 +158,7 @@ class _Reading:
         self._header: DirectoryHeader | None = None
 
     def take(self, reply: Reply | None) -> bool:
-        """Put a page into the book; False when there is no such directory, or none that makes sense."""
+        """Put a page into the book.  Return False if there is no such directory, or its rows make no sense."""
         if reply is None or not reply.ok:
             absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
             self._book.settle(self._obj, State.ABSENT if absent else State.UNREADABLE)
@@ -189,7 +192,7 @@ class _Reading:
             self._header = unpack_header(value)
 
     def finish(self) -> None:
-        """All pages are in the book."""
+        """Record the directory, once all its pages are in the book."""
         if self._attributes is None or self._header is None or not self._attributes.is_directory:
             self._book.settle(self._obj, State.UNREADABLE)
         else:
@@ -201,7 +204,7 @@ def _rows_call(obj: int, after: bytes, bytes_max: int) -> Call:
 
 
 async def replies(core: QueryUpdate, calls: Sequence[Call]) -> list[Reply | None]:
-    """What the calls give; None for one that replicas cannot answer: the object makes no sense to them."""
+    """Return the replies to some calls, with None for each whose object makes no sense to the replicas."""
     try:
         answers = await core.query(*calls)
     except OperationRefused:
@@ -228,7 +231,7 @@ def _parsed(answer: Answer) -> Reply | None:
 
 
 def attributes_in(reply: Reply, obj: int) -> fattr3 | None:
-    """The attributes in a reply, if there are any that make sense."""
+    """Return the attributes in a reply, or None if it has none that make sense."""
     try:
         return reply.attributes(obj)
     except (KeyError, ValueError, TypeError, struct.error):
@@ -236,6 +239,6 @@ def attributes_in(reply: Reply, obj: int) -> fattr3 | None:
 
 
 async def generation(core: QueryUpdate) -> Any:
-    """The topology's: it moves on when any directory gets another parent."""
+    """Return the topology's generation, which changes when any directory gets another parent."""
     (answer,) = await core.query(query_call(SUPERUSER, "topo.fetch", TOPOLOGY))
     return parse_answer(answer.value).result
