@@ -1,1 +1,1 @@
-"""Administration: how a cluster is, and the safety rules for starting, rebuilding and changing it."""
+"""Administration finds out how a cluster is, and has the safety rules for starting, rebuilding and changing it."""

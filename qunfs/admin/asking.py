@@ -1,4 +1,4 @@
-"""Asking all replicas at once how they are, as a client."""
+"""This module asks all replicas at once for their status, as a client."""
 
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
@@ -15,25 +15,25 @@ ANSWER_SECONDS_MAX: Final = 3.0
 
 
 _STATUS_SECONDS: Final = 2.0
-"""On top of the time for connecting."""
+"""A replica has so long to answer, on top of the time for connecting."""
 
 
 T = TypeVar("T")
 
 
 def cluster_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
-    """Asked through a client of its own.  Raises LocalError when its keys are not here."""
+    """Ask for the status through a new client.  Raises LocalError if that client's keys are not here."""
     why: dict[int, str] = {}
     return ClusterStatus(loaded, ask(loaded, client, why), why)
 
 
 async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:
-    """Asked through a client that runs, without waiting for those that it has failed to reach."""
+    """Ask for the status through a running client, without waiting for replicas that it has failed to reach."""
     return ClusterStatus(core.cluster, await ask_all(core, seconds), core.why_unreached())
 
 
 def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
-    """What each replica sends; None if it does not answer in time.  ``why`` gets the reasons that are known."""
+    """Return each replica's answer, or None if it comes too late.  The known reasons for that are put into ``why``."""
 
     async def run(core: QuClient) -> list[dict[str, Any] | None]:
         answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)
@@ -46,12 +46,12 @@ def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) 
 
 
 async def ask_all(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
-    """The same through a client that runs, without waiting for those that it has failed to reach."""
+    """Return each replica's answer to a running client, without waiting for those that it has failed to reach."""
     return await answers_of(core, set(range(core.cluster.n)).difference(core.why_unreached()), seconds)
 
 
 async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> list[dict[str, Any] | None]:
-    """The same of some replicas only."""
+    """Ask only some replicas, and return None for the others."""
     answers: list[dict[str, Any] | None] = [None] * core.cluster.n
 
     async def one(server: int) -> None:
@@ -64,7 +64,7 @@ async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> 
 
 
 def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
-    """Do something with a client of its own.  An error comes out as itself, and not in a group."""
+    """Run work with a new client.  An error is raised as itself, and not in a group."""
 
     async def run() -> T:
         async with open_client(loaded, client, REGISTRY) as core:

@@ -1,4 +1,6 @@
-"""Asking the other replicas how they are with a server's keys: where a server starts, no client's keys need be."""
+"""This module asks the other replicas for their status with a server's keys, since a server's machine need not have a
+client's.
+"""
 
 import time
 from contextlib import closing, suppress
@@ -29,7 +31,10 @@ def status_of_others(loaded: Cluster, server: int) -> ClusterStatus:
 
 
 class _Calls:
-    """One question to each.  What the others ask in turn, taking this for the server, they ask again when it runs."""
+    """This puts one question to each replica.
+
+    It ignores their questions, which they repeat when the real server runs.
+    """
 
     def __init__(self, n: int, server: int) -> None:
         self.answers: list[dict[str, Any] | None] = [None] * n

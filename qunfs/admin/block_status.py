@@ -1,4 +1,4 @@
-"""The part of a cluster's status that only replicated contents have."""
+"""This module finds the part of a cluster's status that only replicated contents have."""
 
 from contextlib import suppress
 from typing import Any
@@ -21,7 +21,7 @@ from qunfs.upkeep.schedule import Record
 
 
 class BlockStatus:
-    """Asks the block servers and reads the registers, for a few seconds at most."""
+    """This asks the block servers and reads the registers, for a few seconds at most."""
 
     def __init__(self, loaded: Cluster, client: str | None) -> None:
         self.cluster, self._client, self.copies = loaded, client, placing.copies(loaded.quorums)
@@ -70,12 +70,12 @@ class BlockStatus:
             self.unread.remove(name)
 
     def suspects(self) -> list[Suspect]:
-        """What other machines' mounts and the last scrub hold against servers."""
+        """Return what other machines' mounts and the last scrub hold against servers."""
         told = [one for mount in self.mounts for one in hearsay(mount["suspects"], name_of(mount))]
         return told + (hearsay(self.scrub["suspects"], f"scrub ({self.scrub['client']})") if self.scrub else [])
 
     def as_object(self) -> dict[str, Any]:
-        """For programs."""
+        """Return the status as ``--json`` has it."""
         contents = {
             "copies": self.copies,
             "servers": self.servers(),
@@ -86,7 +86,7 @@ class BlockStatus:
         return {"contents": contents, "other_mounts": self.mounts, "other_mounts_complete": not self.unread}
 
     def servers(self) -> list[dict[str, Any]]:
-        """The block servers, a row for each."""
+        """Return a row for each block server."""
         rows = []
         for server in self.cluster.servers:
             row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
@@ -100,7 +100,10 @@ class BlockStatus:
         return rows
 
     def use(self, client: Client) -> int:
-        """An estimate without the copies.  No server counts for more than one that must be correct."""
+        """Estimate how much a client stores, not counting copies.
+
+        The b highest figures are cut down, since they may be lies.
+        """
         told, b = sorted(usage.clients.get(client.index, 0) for usage in self._usages.values()), self.cluster.b
         if len(told) <= b:
             return 0
@@ -108,5 +111,5 @@ class BlockStatus:
 
 
 def name_of(mount: Notice) -> str:
-    """A mount of another machine, for people."""
+    """Return how status names a mount of another machine."""
     return f"{mount['mountpoint']} on {mount['host']} ({mount['client']})"

@@ -1,4 +1,4 @@
-"""Why a server takes no part, in a word or two, and what to do about it."""
+"""This module says in a word or two why a server takes no part, and what to do about it."""
 
 import errno
 import os
@@ -16,7 +16,7 @@ _SIGNS: Final = {
     "unknown host": "cannot look up the name",
     "malformed reply": "malformed message",
 }
-"""What each cause looks like in the reason for which a connection has failed."""
+"""Each cause has a pattern, which matches the reason for which a connection has failed."""
 REMEDIES: Final = {
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
@@ -28,5 +28,5 @@ REMEDIES: Final = {
 
 
 def cause_of(reason: str | None) -> str:
-    """Of a server that has not answered.  Without a reason, the connection or the question is still waiting."""
+    """Return the cause of a server's silence.  Without a reason, the connection or the question is still waiting."""
     return next((cause for cause, sign in _SIGNS.items() if re.search(sign, reason or "no answer")), _OTHER)

@@ -1,4 +1,4 @@
-"""Having the replicas do their chores now, and waiting for them; not for ever, for some may lie."""
+"""This module has the replicas do their chores now.  It waits for them, but not for ever, since some may lie."""
 
 import math
 from collections.abc import Callable
@@ -15,30 +15,30 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import ReplicaStatus
 
 BURIAL_PASSES: Final = 3
-"""Replicas close an object in one pass, and hear in the next that a quorum has; in the third, late ones follow."""
+"""Replicas close an object in one pass, and hear in the next that a quorum has.  In the third, late ones follow."""
 _ASK_EVERY_S: Final = 0.1
 _ANSWER_S: Final = 2.0
 _PATIENCE_S_MIN: Final = 5.0
-"""More than a replica's pause between two rewrites."""
+"""This is longer than a replica's pause between two rewrites."""
 _STILL_AT_IT: Final = "takes longer than --wait allows, and goes on by itself"
 
 
 class _Left(Exception):
-    """Why a replica is not waited for any more."""
+    """This says why a replica is not waited for any more."""
 
 
 class Chores:
-    """One run through all chores.  A replica that fails at one is left out of the rest."""
+    """This is one run through all chores.  A replica that fails at one is left out of the rest."""
 
     def __init__(self, core: QuClient, wait_s: float, show: Callable[[str], None]) -> None:
         self._core, self._wait_s, self._show = core, max(wait_s, _PATIENCE_S_MIN), show
         self.left: dict[int, str] = {}
-        """By replica, why it has not done everything."""
+        """This maps each replica that has not done everything to the reason."""
         self.told: list[dict[str, Any] | None] = [None] * core.cluster.n
-        """What each has said last."""
+        """This has each replica's last status."""
 
     async def look(self) -> None:
-        """Ask all how they are."""
+        """Ask all replicas for their status."""
 
         async def one(server: int) -> None:
             self.told[server] = await self._core.server_status(server, _ANSWER_S) or self.told[server]
@@ -51,18 +51,18 @@ class Chores:
                     nursery.start_soon(one, server)
 
     async def bury(self) -> None:
-        """Have all bury what may be buried."""
+        """Have all replicas bury what may be buried."""
         for number in range(1, BURIAL_PASSES + 1):
             await self._together(Chore.BURY, f"burying, pass {number} of at most {BURIAL_PASSES}")
             if not any(ReplicaStatus(self.told[server] or {}).count("dead_objects") for server in self._taking_part()):
                 return
 
     async def rest(self) -> None:
-        """Have all put to rest what is not being changed."""
+        """Have all replicas put to rest what is not being changed."""
         await self._together(Chore.REST, "putting objects to rest")
 
     async def rewrite(self) -> None:
-        """Have one after the other rewrite its database."""
+        """Have one replica after the other rewrite its database."""
         for server in self._taking_part():
             with trio.move_on_after(self._wait_s) as patience:
                 await self._rewrite(server, patience)
@@ -82,7 +82,10 @@ class Chores:
         await self._follow(server, Chore.REWRITE, on_told)
 
     async def _together(self, chore: Chore, doing: str) -> None:
-        """When only as many are at it as may lie, they get as long again as it has taken, and the wait."""
+        """Have all replicas do a chore at once.
+
+        When only as many are busy as may lie, they get as long again as it has taken so far, plus the wait.
+        """
         busy, began = set(self._taking_part()), trio.current_time()
 
         def on_told(_: ReplicaStatus) -> None:
@@ -101,7 +104,7 @@ class Chores:
         self.left.update(dict.fromkeys(busy, _STILL_AT_IT))
 
     async def _follow(self, server: int, chore: Chore, on_told: Callable[[ReplicaStatus], None]) -> None:
-        """Ask for a chore; this returns when it is done, or the replica is left out."""
+        """Ask a replica for a chore, and return when that is done or the replica is left out."""
         try:
             first = told = await self._begin(server, chore)
             while not _is_done(chore, first, told):

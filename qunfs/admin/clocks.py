@@ -1,4 +1,4 @@
-"""Whose clock is off, how far, and what that means: beyond a bound a correct replica refuses what a client changes."""
+"""This module tells whose clock is off and how far.  Beyond a bound, a correct replica refuses a client's changes."""
 
 from typing import Final
 
@@ -15,7 +15,7 @@ ANSWER_SECONDS_MAX: Final = 1.0
 
 
 def complaints(status: ClusterStatus) -> list[str]:
-    """A line for every clock that is off, this machine's first, judged by what most replicas show."""
+    """Return a line for every clock that differs from those of most replicas.  This machine's comes first."""
     usual, told = status.clock_ahead_s, []
     if abs(usual) > WORTH_TELLING_S:
         refused = "; replicas refuse what is changed from here" if abs(usual) > REFUSED_S else ""
@@ -34,13 +34,13 @@ def complaints(status: ClusterStatus) -> list[str]:
 
 
 async def ask_for_clocks(core: QuClient) -> list[str]:
-    """The same complaints, from those replicas that are reached and answer soon."""
+    """Return those lines, judging by the replicas that are reached and answer soon."""
     reached = set(range(core.cluster.n)).difference(core.unreached())
     return complaints(ClusterStatus(core.cluster, await answers_of(core, reached, ANSWER_SECONDS_MAX)))
 
 
 def clocks_of(loaded: Cluster) -> list[str]:
-    """The same for a command that has no client; nothing where no client's keys are."""
+    """Return those lines for a command that has no client, or none if no client's keys are here."""
     try:
         return with_client(loaded, None, ask_for_clocks)
     except LocalError:

@@ -1,4 +1,4 @@
-"""Having the replicas give unused disk space back now."""
+"""This module has the replicas give unused disk space back now."""
 
 from collections.abc import Callable
 from typing import Any
@@ -12,7 +12,7 @@ from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 
 async def compact_all(core: QuClient, wait_s: float, show: Callable[[str], None]) -> dict[str, Any]:
-    """The outcome, as ``qunfs compact --json`` has it."""
+    """Compact all replicas, and return the outcome as ``qunfs compact --json`` has it."""
     chores = Chores(core, wait_s, show)
     await chores.look()
     before = list(map(_held, chores.told))

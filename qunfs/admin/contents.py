@@ -1,4 +1,4 @@
-"""Work on replicated contents, for commands and for upkeep: its connections, and the record of what came of it."""
+"""Commands and upkeep connect to the block servers through this module, and record here what came of their work."""
 
 import time
 from collections.abc import AsyncIterator, Callable
@@ -31,7 +31,7 @@ _POST_S: Final = 15.0
 
 
 def bar(what: str, done: int, total: int) -> str:
-    """A line of progress."""
+    """Return a line of progress."""
     if not total:
         return what
     filled = _BAR_WIDTH * min(done, total) // total
@@ -42,7 +42,10 @@ def bar(what: str, done: int, total: int) -> str:
 async def surveying(
     core: QuClient, client: str, show: Callable[[str], None], source: Cluster | None = None
 ) -> AsyncIterator[Survey]:
-    """``source``: another cluster to take missing blocks from.  Raises LocalError."""
+    """Provide a survey with its connections.
+
+    Missing blocks are taken from the cluster ``source``.  Raises LocalError.
+    """
     async with AsyncExitStack() as stack:
 
         async def connected(blocks: BlockClient) -> BlockClient:
@@ -71,7 +74,7 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
 
 
 async def note_success(loaded: Cluster, client: str, job: str, began: float) -> None:
-    """A run by hand counts like any other.  If this fails, the next one only comes sooner."""
+    """Record a run by hand like one of upkeep.  If this fails, the next run only comes sooner."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(loaded, client=client) as registers:
             await records.note_end(registers, job, client, began)
@@ -95,7 +98,7 @@ async def post_scrub(
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:
-    """The part of fsck that is about blocks.  Whatever stops it, the rest of the report stands."""
+    """Add the faults of blocks to the report of fsck.  Whatever stops this, the rest of the report stands."""
     try:
         async with surveying(core, client, show) as survey:
             scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())

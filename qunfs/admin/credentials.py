@@ -1,4 +1,4 @@
-"""As which client, and for which user, administration acts."""
+"""This module chooses the client and the user as which administration acts."""
 
 import os
 
@@ -8,7 +8,10 @@ from qunfs.protocol.model.operation import Credentials
 
 
 def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
-    """The client to appear as, if it may read everything, and change it if that is wanted.  Raises LocalError."""
+    """Return the client to act as.
+
+    Raises LocalError unless it may read everything, and change it if that is wanted.
+    """
     principal = loaded.client(name)
     if not principal.may_act_for_root:
         raise LocalError(
@@ -21,7 +24,7 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
 
 
 def credentials_of(client: Client) -> Credentials:
-    """Root if a client may act for root, or else this user, or else somebody for whom it may."""
+    """Return root's credentials if a client may act for root, or else this user's, or else any that it may use."""
 
     def allowed(own: int, lowest: int, highest: int) -> int:
         lowest = max(lowest, int(client.squash != "none"))

@@ -1,4 +1,4 @@
-"""Whether a server may start without its data, give it up, or be replaced.  Every entry point asks here.
+"""Every entry point asks here whether a server may start without its data, give that up, or be replaced.
 
 Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none of
 them can be rebuilt, and the data that they had is not accepted any more, even if its disk was only not mounted.
@@ -19,18 +19,18 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import Stage
 
 BEGIN_SECONDS_MAX: Final = 5.0
-"""So long replicas that have just started may take to hear from each other."""
+"""Replicas that have just started may take so long to hear from each other."""
 
 
 def has_data(loaded: Cluster, server: int) -> bool:
-    """Whether a server of this machine has stored anything."""
+    """Return whether a server of this machine has stored anything."""
     return (loaded.data_directory(server) / "data.mdb").exists()
 
 
 def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
-    """Those of some servers without data that have had some.  Raises LocalError when too many others are rebuilding.
+    """Return which of these empty servers have had data.  Raises LocalError if too many others are rebuilding.
 
-    A server that no others remember is new, and starts at once: so does a whole cluster, machine by machine.
+    A server that no others remember is new, and starts at once.  So a whole cluster can start machine by machine.
     """
     until = time.monotonic() + BEGIN_SECONDS_MAX
     while True:
@@ -48,7 +48,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
 
 
 def require_may_discard(loaded: Cluster, server: int, force: bool) -> None:
-    """Raises LocalError when a server may not give up its data.  ``force``: although others are down."""
+    """Raise LocalError if a server may not give up its data.  With ``force`` it may although others are down."""
     _require_redundancy(loaded, server)
     if force:
         require_may_start_empty(loaded, [server])  # or it would be refused when its data is gone already
@@ -98,7 +98,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
 
 
 def rebuilding(status: ClusterStatus) -> list[int]:
-    """Those that are, or may be about to."""
+    """Return the replicas that are rebuilding, or may be about to."""
     return status.those(lambda one: one.stage in (Stage.ANNOUNCING, Stage.REBUILDING))
 
 
@@ -115,6 +115,6 @@ def _can_do_without(loaded: Cluster, servers: Sequence[int]) -> bool:
 
 
 def _has_run(status: ClusterStatus, server: int) -> bool:
-    """Whether more replicas know of an earlier start of a server than can lie."""
+    """Return whether more replicas know of an earlier start of a server than can lie."""
     tellers = mask_of(status.those(lambda one: one.has_seen_start(server)))
     return status.cluster.quorums.exceeds_malevolent(tellers & ~(1 << server))

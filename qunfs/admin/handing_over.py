@@ -1,4 +1,4 @@
-"""Giving a contents folder to another cluster."""
+"""This module gives a contents folder to another cluster."""
 
 from contextlib import closing
 from pathlib import Path
@@ -11,7 +11,7 @@ from qunfs.vfs.contents import ContentStore, FolderInUse
 
 
 def hand_over(folder: Path, loaded: Cluster) -> Path:
-    """The folder's real path.  Raises LocalError."""
+    """Assign a folder to a cluster, and return the folder's real path.  Raises LocalError."""
     is_link, folder = folder.is_symlink(), followed(folder)
     if is_link:  # what cp -a makes of a folder that is kept on another disk
         raise LocalError(f"that is a link to {folder}, and no copy: make one (cp -aL), or name that folder itself")

@@ -1,4 +1,4 @@
-"""``qunfs status --check``: one verdict, with the exit codes of monitoring plug-ins."""
+"""``qunfs status --check`` gives one verdict, with the exit codes of monitoring plug-ins."""
 
 import traceback
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ from qunfs.upkeep.schedule import Record
 
 
 class Health(IntEnum):
-    """The exit code."""
+    """The health is also the exit code."""
 
     HEALTHY = 0
     DEGRADED = 1
@@ -42,7 +42,7 @@ class Health(IntEnum):
 
 
 class Verdict(NamedTuple):
-    """What a check has found."""
+    """A verdict says what a check has found."""
 
     health: Health
     summary: str
@@ -50,7 +50,7 @@ class Verdict(NamedTuple):
 
 
 def verdict(directory: Path, client: str | None, seconds: float) -> Verdict:
-    """Whatever goes wrong in the check itself gives UNKNOWN."""
+    """Check a cluster.  Whatever goes wrong in the check itself gives UNKNOWN."""
     try:
         loaded = cluster.load(directory)
         return trio.run(_Check(loaded, loaded.client(client), seconds).run)
@@ -65,7 +65,7 @@ def _why_unknown(error: BaseException) -> str:
 
 
 class _Check:
-    """Asks, reads and writes all at once, so that the time-outs do not add up."""
+    """A check asks, reads and writes all at once, so that the time-outs do not add up."""
 
     def __init__(self, loaded: Cluster, client: Client, seconds: float) -> None:
         if client.rights != "rw":
@@ -93,14 +93,14 @@ class _Check:
         self._block_faults = await probe_blocks(self._loaded, self._client, self._seconds)
 
     async def _read_upkeep(self) -> None:
-        """Whatever keeps this from being read shows as another problem."""
+        """Read the records of upkeep.  A failure is ignored, since its cause shows as another problem."""
         async with open_registers(self._loaded, client=self._client.name) as registers:
             with trio.move_on_after(self._seconds), suppress(QunfsError):
                 for job in upkeep_health.jobs_on(self._loaded):
                     self._upkeep[job] = await records.current(registers, job, self._client.name)
 
     async def _try_replicas(self) -> tuple[ClusterStatus, set[int]]:
-        """How the replicas are, and which are proven to lie."""
+        """Return the replicas' status, and those of them that are proven to lie."""
 
         async def probe() -> None:
             self._failure = await probe_names(core, self._client, self._seconds)

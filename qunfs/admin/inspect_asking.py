@@ -1,4 +1,4 @@
-"""Asking each replica by itself about an object.  An ordinary query would repair what is to be looked at."""
+"""This module asks each replica by itself about an object.  An ordinary query would repair what is to be looked at."""
 
 import os
 from collections import defaultdict
@@ -24,18 +24,18 @@ from qunfs.protocol.model.packing import pack
 
 
 class Sight(NamedTuple):
-    """What the replicas say of an object, each of which may lie."""
+    """A sight has what the replicas say of an object.  Each of them may lie."""
 
     obj: int
     histories: dict[int, ReplicaHistory]
     answers: dict[int, bytes]
-    """Its attributes at the newest version of each; empty outside the namespace."""
+    """These are the object's attributes at each replica's newest version.  They are empty outside the namespace."""
     silent: dict[int, str]
-    """Why there is no history of the others."""
+    """This says why each of the other replicas has shown no history."""
 
 
 async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
-    """An object by id or by path.  Raises LocalError."""
+    """Look at an object that is given by id or by path.  Raises LocalError."""
     asker = _Asker(core, client)
     obj = target if isinstance(target, int) else await asker.resolve(target)
     results = await asker.ask(obj, "attr.getattr" if is_valid(obj) else None)
@@ -49,7 +49,7 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Sight:
 
 
 class _Asker:
-    """Waits for a silent replica once, however long the path is."""
+    """An asker waits for a silent replica only once, however long the path is."""
 
     def __init__(self, core: QuClient, client: Client) -> None:
         self._core, self._credentials = core, credentials_of(client)
@@ -82,7 +82,7 @@ class _Asker:
         return obj
 
     def _bound(self, path: str, results: dict[int, QueryResult]) -> int:
-        """What most replicas have under a name, if they are more than can lie."""
+        """Return the object that most replicas have under a name, if they are more than can lie."""
         votes: defaultdict[int | str, int] = defaultdict(int)
         for server, result in results.items():
             votes[_found_in(result.answer)] |= 1 << server
@@ -95,7 +95,7 @@ class _Asker:
 
 
 def _found_in(answer: bytes) -> int | str:
-    """The id in one replica's answer to a lookup, or why there is none."""
+    """Return the id in one replica's answer to a lookup, or why there is none."""
     try:
         reply = parse_answer(answer)
         if reply.status is nfsstat3.NFS3ERR_NOENT:

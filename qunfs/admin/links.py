@@ -1,7 +1,8 @@
-"""Which replica cannot reach which, by what they say.
+"""This module tells which replica cannot reach which, by what they say.
 
 A link has two ends, so one liar can neither hide that it is broken nor make up one between others.  Where only one end
-tells of it, that end is named as the teller.  None of this bears on whether operations run: the client sees that.
+tells of it, that end is named as the teller.  Whether operations run does not follow from this, but from what the
+client sees.
 """
 
 from collections.abc import Iterator
@@ -12,17 +13,17 @@ from qunfs.base.words import named
 
 
 class BrokenLink(NamedTuple):
-    """Between two replicas that both answer this client."""
+    """This link is broken between two replicas that both answer this client."""
 
     server: int
     cannot_reach: int
     cause: str
     confirmed: bool
-    """Whether the other end says so too."""
+    """This is true if the other end says so too."""
 
 
 def broken_links(status: ClusterStatus) -> list[BrokenLink]:
-    """One for each end that tells of it.  That nobody reaches a silent replica is no news."""
+    """Return a link for each end that tells of it.  Links to a silent replica are left out, since they are no news."""
     causes = {
         (server, other): cause
         for server in status.replicas
@@ -33,7 +34,7 @@ def broken_links(status: ClusterStatus) -> list[BrokenLink]:
 
 
 def complaints(status: ClusterStatus) -> Iterator[str]:
-    """A line for each replica and cause."""
+    """Yield a line for each replica and cause."""
     alike: dict[tuple[int, str, bool], list[int]] = {}
     for link in broken_links(status):
         alike.setdefault((link.server, link.cause, link.confirmed), []).append(link.cannot_reach)

@@ -1,4 +1,4 @@
-"""How ``status`` and the commands that go through all objects tell of the clients that have littered."""
+"""``status`` and the commands that go through all objects report here which clients have littered."""
 
 import shlex
 from collections.abc import Mapping
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
 
 
 def litter_objects(loaded: "Cluster", litter: Mapping[int, int]) -> list[dict[str, int | str | None]]:
-    """For programs; a client that was removed has no name."""
+    """Return the litter as ``--json`` has it.  A client that was removed has no name."""
     names = {client.index: client.name for client in loaded.clients}
     return [{"client": index, "name": names.get(index), "objects": count} for index, count in litter.items()]
 
 
 def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
-    """For people."""
+    """Return a line for each client that has littered."""
     names, lines = {client.index: client.name for client in loaded.clients}, []
     for index, count in litter.items():
         left = f"has left at least {counted(count, 'object')} unfinished or useless"
@@ -31,7 +31,9 @@ def litter_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
 
 
 def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
-    """By number, the clients that b+1 replicas say litter much of late, and how many ids that many have counted."""
+    """Return the clients that b+1 replicas say have littered much of late, each with the count that so many have
+    reached.
+    """
     told: dict[int, dict[int, int]] = {client.index: {} for client in status.cluster.clients}
     for teller, one in status.replicas.items():
         for client, objects, until in one.litter:
@@ -45,7 +47,7 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
 
 
 def littering_lines(loaded: "Cluster", litter: Mapping[int, int]) -> list[str]:
-    """For people, with the remedy."""
+    """Return two lines for each such client: what it does, and the remedy."""
     lines = []
     for one in litter_objects(loaded, litter):
         remove = shlex.join(["qunfs", "client", "remove", str(loaded.directory), str(one["name"])])

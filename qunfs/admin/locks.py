@@ -1,4 +1,4 @@
-"""Listing locks and their waiters, and breaking locks.  There is no index, so all files are read."""
+"""This module lists locks and their waiters, and breaks locks.  There is no index, so it reads all files."""
 
 import os
 from collections.abc import Callable, Iterator, Mapping
@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
-"""How long a holder may take to say what it holds."""
+"""A holder may take so long to say what it holds."""
 _LOOK_AGAIN_S: Final = 0.1
 _PAGE_BYTES: Final = 256 * 1024
 _FILES_TOGETHER: Final = 256
@@ -25,7 +25,7 @@ Row = dict[str, Any]
 
 
 class Locks:
-    """``clients``: their names by number.  Methods raise LocalError."""
+    """``clients`` maps the clients' numbers to their names.  Methods raise LocalError."""
 
     def __init__(
         self, service: MetadataService, claims: Claims, clients: Mapping[int, str], on_progress: Callable[[str], None]
@@ -33,10 +33,10 @@ class Locks:
         self._service, self._claims, self._clients, self._on_progress = service, claims, clients, on_progress
         self._files = 0
         self._claimed: dict[int, bytes] = {}
-        """With one of its paths."""
+        """This maps each file that has claims to one of its paths."""
 
     async def below(self, path: bytes) -> list[Row]:
-        """The locks and waiters of a file, or of all files in a tree."""
+        """Return the locks and waiters of a file, or of all files in a tree."""
         obj, path = await self._resolve(path)
         if not is_directory(obj):
             self._claimed[obj] = path
@@ -58,7 +58,7 @@ class Locks:
         return sorted(rows, key=lambda row: (row["path"], row["state"], row["start"], row["holder"], row["pid"] or 0))
 
     async def break_all(self, path: bytes) -> list[Row]:
-        """Take a file's locks from their holders; which those were."""
+        """Take a file's locks from their holders, and return those locks."""
         obj, path = await self._resolve(path)
         if is_directory(obj):
             raise LocalError(f"{os.fsdecode(path) or '/'} is a directory: give --break the path of a locked file")
@@ -94,7 +94,10 @@ class Locks:
             cookie = page.entries[-1].cookie
 
     async def _asked(self, obj: int) -> list[tuple[Claim, bool]]:
-        """A file's claims, and whether their holders answer.  Until then a claim may be larger than its locks."""
+        """Ask a file's claims, and return each with whether its holder has answered.
+
+        Until it has, a claim may be larger than its locks.
+        """
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
         numbers = {claim.name: claim.asked for claim in asked if claim is not None}

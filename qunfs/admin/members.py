@@ -1,7 +1,7 @@
-"""Changing cluster.toml while operations go on: the checks before, and the order of the reloads.
+"""cluster.toml can change while operations go on.  This module has the checks before, and the order of the reloads.
 
-A server whose keys change is out of reach until it and who talks to it use the same file.  So clients go first and do
-without it, then the other replicas, and it comes last, when everybody knows its new keys.
+A server whose keys change is out of reach until it and its callers use the same file.  So clients go first and do
+without it.  The other replicas follow, and that server comes last, when everybody knows its new keys.
 """
 
 import shlex
@@ -26,9 +26,9 @@ MOUNTS_SECONDS_MAX: Final = 15.0
 
 
 def reload_replicas(loaded: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
-    """Have the replicas that run on this machine reload the file one after the other; their numbers.
+    """Have this machine's running replicas reload the file one after the other, and return their numbers.
 
-    The one with the newest keys comes last.  Raises LocalError that names those which did not.
+    The one with the newest keys comes last.  Raises a LocalError that names those which did not reload.
     """
     running = sorted(running_here(loaded), key=lambda server: _keys_made(loaded, server))
     refused: list[str] = []
@@ -48,7 +48,7 @@ def reload_replicas(loaded: Cluster, pause_s: float, show: Callable[[str], None]
 
 
 def _keys_made(loaded: Cluster, server: int) -> float:
-    """When a server got its keys, as far as that can be seen."""
+    """Return when a server got its keys, or 0 if that cannot be seen."""
     try:
         return loaded.server_tls(server).certificate.stat().st_mtime
     except (LocalError, OSError):  # it will say so itself
@@ -56,10 +56,10 @@ def _keys_made(loaded: Cluster, server: int) -> float:
 
 
 def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> list[MountRecord]:
-    """Wait until clients of this machine use the file, and have reached a server if one is given.
+    """Wait until the clients of this machine use the file, and have reached a server if one is given.
 
-    Only mounts tell; others get ``seconds_min``.  Those that take too long are returned; they do without what
-    they do not reach.
+    Only mounts tell that, so other clients get ``seconds_min``.  Return the mounts that take too long.  They do without
+    what they do not reach.
     """
 
     def is_behind(record: MountRecord) -> bool:
@@ -75,15 +75,15 @@ def await_mounts(loaded: Cluster, server: int | None, seconds_min: float) -> lis
 
 
 def _mounts(loaded: Cluster) -> list[MountRecord]:
-    """The mounts of this machine, less those of clients that were removed: these never use the file."""
+    """Return the mounts of this machine, except those of removed clients, which never use the file."""
     names = {client.name for client in loaded.clients}
     return [record for record in mounts.records(loaded) if record.client in names]
 
 
 def require_newest(directory: Path) -> None:
-    """Raises LocalError when replicas use a file that this machine has missed: a change here would be a fork.
+    """Raise LocalError if replicas use a file that this machine has missed, since a change here would be a fork.
 
-    Those that cannot be asked refuse the fork when they get it.
+    Replicas that cannot be asked refuse the fork when they get it.
     """
     loaded = taken.checked(load(directory))
     if len(running_here(loaded)) == loaded.n:

@@ -1,7 +1,7 @@
-"""Who uses an older cluster.toml than others, and who cannot reach a server because of that.
+"""This module tells who uses an older cluster.toml than others, and who cannot reach a server because of that.
 
-Replicas and mounts say which version they have.  Of clients on other machines only the replicas know something: who is
-connected to some and not to others does not know the others' new keys, or cannot reach them for another reason.
+Replicas and mounts say which version they have.  Of clients on other machines only the replicas know something.  A
+client that is connected to some and not to others lacks the others' new keys, or cannot reach them for another reason.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,7 +18,7 @@ from qunfs.protocol.model.quorum import completing, mask_of, servers_of
 
 @dataclass(frozen=True, slots=True)
 class Older:
-    """Somebody who is to get the newest file; ``version`` is None when nobody knows which one it has."""
+    """This names somebody who is to get the newest file.  ``version`` is None if nobody knows which one it has."""
 
     who: str
     version: int | None
@@ -26,14 +26,14 @@ class Older:
 
 
 def newest(status: ClusterStatus) -> int:
-    """The newest version that there is for certain: this machine's, or one that more replicas have than can lie."""
+    """Return the newest version that certainly exists: this machine's, or one that more replicas have than can lie."""
     told = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
     teller = completing(status.cluster.quorums.exceeds_malevolent, sorted(told, key=told.__getitem__, reverse=True))
     return max(status.cluster.version, 0 if teller is None else told[teller])
 
 
 def forked(status: ClusterStatus) -> list[int]:
-    """The replicas that use another file than the one which has their version in this machine's history."""
+    """Return the replicas whose file differs from the one with the same version in this machine's history."""
     known = {*status.cluster.history, link_of(status.cluster)}
     versions = {version for version, _ in known}
     return status.those(
@@ -42,7 +42,7 @@ def forked(status: ClusterStatus) -> list[int]:
 
 
 def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
-    """All of them."""
+    """Return the machine, replicas, mounts and clients that need the newest file."""
     loaded, latest, forks, found = status.cluster, newest(status), forked(status), []
     if loaded.version < latest:
         found.append(Older("this machine", loaded.version, f"{loaded.directory} has version {loaded.version}"))
@@ -67,7 +67,9 @@ def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[Older]:
 
 
 def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
-    """The clients that some replicas serve, more than can lie, and the bitmap of those that answer but not to them."""
+    """Yield each client that more replicas serve than can lie, with the bitmap of the running replicas that it is not
+    connected to.
+    """
     answering = mask_of(list(status.replicas))
     for client in status.cluster.clients:
         served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
@@ -76,6 +78,9 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
 
 
 def steady_status(loaded: Cluster, client: str | None = None) -> ClusterStatus:
-    """Asked a second time if a client seems cut off: it may just have been ending."""
+    """Return the status.
+
+    It is asked for a second time if a client seems cut off, since that may just have been ending.
+    """
     status = cluster_status(loaded, client)
     return cluster_status(loaded, client) if any(cut_off(status)) else status

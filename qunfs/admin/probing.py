@@ -1,4 +1,4 @@
-"""A real read and write that leave nothing behind that grows."""
+"""A probe really reads and writes, and leaves nothing behind that grows."""
 
 import errno
 import os
@@ -20,12 +20,15 @@ from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 
 COUNTER: Final = RESERVED_MAX
-"""The one object that all checks write.  A file would not do: a removed one leaves its history."""
+"""All checks write this one object.  A file would not do, because a removed one leaves its history."""
 _BLOCK: Final = b"qunfs status --check"
 
 
 async def probe_names(core: QuClient, client: Client, seconds: float) -> str | None:
-    """Read the root, count the counter up and read it back; what went wrong.  Raises OperationRefused."""
+    """Read the root, count the counter up and read it back.
+
+    Return what went wrong, if anything.  Raises OperationRefused.
+    """
     who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
     step = "read"
     with trio.move_on_after(seconds):
@@ -43,7 +46,7 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
 
 
 async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[int, str]:
-    """Write and read a block at each block server; what went wrong, by server.  Raises LocalError."""
+    """Write and read a block at each block server, and return what went wrong at each.  Raises LocalError."""
     blocks = BlockClient(loaded, client.name)
     faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
     over_quota = []
@@ -67,7 +70,7 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
 
 
 async def _probe_server(blocks: BlockClient, server: int, may_delete: bool) -> str | None:
-    """A client that may not delete its block sends the same one each time."""
+    """Probe one block server.  A client that may not delete its block sends the same one each time."""
     if (await blocks.usage(server)).free < SEALED_BYTES_MAX:
         return "disk full"
     block = _BLOCK + (os.urandom(16) if may_delete else b"")

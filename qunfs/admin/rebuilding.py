@@ -1,4 +1,4 @@
-"""Rebuilding a server: setting its data aside, and helping it until it is ready."""
+"""To rebuild a server, this module sets its data aside and helps it until it is ready."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -26,7 +26,7 @@ STARTING: Final = "is starting, and waits until enough others have answered it"
 
 
 def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
-    """Stop a server and set its data aside; where that is, if it had any.  Raises LocalError."""
+    """Stop a server and set its data aside.  Return where that is now, if it had any.  Raises LocalError."""
     from qunfs.server.store import set_aside
 
     if not loaded.is_here(server):
@@ -39,7 +39,10 @@ def discard(loaded: Cluster, server: int, force: bool) -> Path | None:
 async def await_ready(
     core: QuClient, quorums: QuorumSystem, server: int, show: Callable[[str], None]
 ) -> tuple[int, dict[int, int]]:
-    """Wait for a server, and settle what it cannot; how many objects it has rebuilt, and who had littered."""
+    """Wait for a server, and settle the objects that it cannot.
+
+    Return how many objects it has rebuilt, and who had littered.
+    """
     rebuilt, heard = 0, trio.current_time()
     litter, others = Litter(core, quorums), [other for other in range(quorums.n) if other != server]
     while True:
@@ -66,7 +69,7 @@ def require_may_fill(loaded: Cluster, server: int, client: str) -> None:
 
 
 def progress(server: int, status: ReplicaStatus) -> str:
-    """How far a replica is that is not ready."""
+    """Return a line that says how far a replica is that is not ready."""
     if status.is_starting:
         return f"server {server} {STARTING}"
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))

@@ -1,4 +1,4 @@
-"""Starting this machine's replicas, with the checks that commands and programs share."""
+"""This module starts this machine's replicas, with the checks that commands and programs share."""
 
 import logging
 import shlex
@@ -16,12 +16,12 @@ log = logging.getLogger(__name__)
 
 
 def running_here(loaded: Cluster) -> list[int]:
-    """The replicas that have a process on this machine."""
+    """Return the replicas that have a process on this machine."""
     return [server for server in range(loaded.n) if processes.replica_pid(loaded, server) is not None]
 
 
 def of_this_machine(loaded: Cluster) -> tuple[list[int], list[int]]:
-    """Its replicas, and those of them that run.  Raises LocalError when it has none."""
+    """Return this machine's replicas, and those of them that run.  Raises LocalError if it has none."""
     running = running_here(loaded)
     here = [server for server in range(loaded.n) if server in running or loaded.is_here(server)]
     if not here:
@@ -39,9 +39,10 @@ def start(
     on_listening: Callable[[int], None],
     warn: Callable[[str], None] = log.warning,
 ) -> list[int]:
-    """Start replicas of this machine; those that have lost their data, and are rebuilt.
+    """Start replicas of this machine, and return those that have lost their data and are rebuilt.
 
-    Those without data come last and are judged together: each by itself could not know of the rest.  Raises LocalError.
+    Those without data come last and are judged together, since each by itself could not know of the rest.  Raises
+    LocalError.
     """
 
     def launch(some: Sequence[int]) -> None:
@@ -61,7 +62,7 @@ def start(
 
 
 def has_lost_data(directory: Path, server: int) -> str:
-    """What to say of a replica that :func:`start` returns."""
+    """Return what to say of a replica that :func:`start` has returned."""
     return (
         f"server {server} has no data any more and is rebuilt from the others; do not stop another one before: "
         f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"

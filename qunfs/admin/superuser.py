@@ -1,4 +1,4 @@
-"""What the commands have in common that work on a whole namespace: they act for root, and may take long."""
+"""The commands that work on a whole namespace share this module.  They act for root, and may take long."""
 
 import secrets
 import signal
@@ -16,8 +16,10 @@ from qunfs.scan.census import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER
 
 OBJECTS_KEPT: Final = 16_384
-"""Objects that the client remembers, some 3 KiB each: more than are on their way at a time.  Whoever goes through all
-of them comes back to none soon."""
+"""The client remembers so many objects, at some 3 KiB each.
+
+That is more than are under way at a time, and a scan does not soon come back to one.
+"""
 
 
 T = TypeVar("T")
@@ -30,9 +32,9 @@ def run_as(
     on_progress: Callable[[str], None],
     work: Callable[[QuClient, MetadataService], Awaitable[T]],
 ) -> T | None:
-    """What comes of some work; None when somebody has interrupted it.
+    """Run work as a client and return its result, or None if somebody has interrupted it.
 
-    Raises QunfsError, in groups too: also when there is no quorum for longer than ``wait`` seconds.
+    Raises QunfsError, possibly in a group.  It does so too if there is no quorum for longer than ``wait`` seconds.
     """
     patience_s = max(wait, 2 * PATIENCE_S)
 

@@ -1,6 +1,6 @@
-"""What speaks against replicas, from everybody who has something to say: mounts, and the replicas themselves.
+"""This module gathers the evidence that mounts and replicas have against replicas.
 
-Mounts of this machine are believed.  A replica may lie about others: what it tells is proof only when more replicas
+Mounts of this machine are believed.  A replica may lie about others, so what it tells is proof only if more replicas
 tell it than can lie.
 """
 
@@ -16,11 +16,11 @@ Suspect = dict[str, Any]
 _UNLESS: Final = "; unless who tells it lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
-"""What a replica can see of another."""
+"""A replica can see these things of another."""
 
 
 def as_suspect(finding: Finding) -> Suspect:
-    """A finding as mounts publish it; times in seconds since the epoch."""
+    """Return a finding as mounts publish it, with times in seconds since the epoch."""
     return {
         "server": finding.server,
         "evidence": finding.ground.value,
@@ -33,17 +33,20 @@ def as_suspect(finding: Finding) -> Suspect:
 
 
 def of_blocks(finding: Finding) -> Finding:
-    """A finding against a block server, worded so that nobody takes it for one against the replica beside it."""
+    """Reword a finding against a block server, so that nobody takes it for one against the replica beside it."""
     return finding._replace(text=f"its block server: {finding.text}")
 
 
 def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
-    """What a client has published.  It may be malevolent itself, so nothing of it is proof here."""
+    """Return what a client has published, but not as proof, since that client may be malevolent itself."""
     return [{**one, "proof": False, "text": one["text"] + _UNLESS, "told_by": teller} for one in told]
 
 
 def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
-    """What mounts and replicas hold against replicas, by replica, each with who tells it; proof comes first."""
+    """Return what mounts and replicas hold against replicas, each with its teller.
+
+    The list is sorted by replica, with proof first.
+    """
     told = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
     told += [*_told_by_replicas(status), *others]
     return sorted(told, key=lambda suspect: (suspect["server"], not suspect["proof"]))

@@ -20,11 +20,11 @@ log = logging.getLogger(__name__)
 _UNIT: Final = Path("/etc/systemd/system/qunfs-server@.service")
 _UPKEEP: Final = _UNIT.with_name("qunfs-upkeep.service")
 _BOOTED: Final = Path("/run/systemd/system")
-"""There while systemd runs the machine (sd_booted(3))."""
+"""This directory exists while systemd runs the machine (sd_booted(3))."""
 
 
 def are_installed(cluster: Cluster) -> bool:
-    """Whether systemd has the unit that "qunfs deploy" writes, for this very directory."""
+    """Return whether systemd has the unit that "qunfs deploy" writes, for this very directory."""
     try:
         return _BOOTED.is_dir() and os.fsencode(f' serve "{cluster.directory.resolve()}" ') in _UNIT.read_bytes()
     except OSError:
@@ -32,14 +32,14 @@ def are_installed(cluster: Cluster) -> bool:
 
 
 def start(servers: Sequence[int], warn: Callable[[str], None] = log.warning) -> None:
-    """Returns when they listen.  Raises LocalError."""
+    """Have systemd start servers, and return when they listen.  Raises LocalError."""
     if servers:
         warn(f"systemd starts {' '.join(_names(servers))}; only the SERVE_OPTIONS in /etc/default/qunfs apply")
         _systemctl("start", _names(servers))
 
 
 def stop(cluster: Cluster, servers: Sequence[int]) -> dict[int, bool]:
-    """Like :func:`qunfs.host.processes.stop`, with or without units."""
+    """Stop servers as :func:`qunfs.host.processes.stop` does, whether they have units or not."""
     running = []
     if are_installed(cluster):
         running = [server for server in servers if processes.replica_pid(cluster, server) is not None]
@@ -48,7 +48,7 @@ def stop(cluster: Cluster, servers: Sequence[int]) -> dict[int, bool]:
 
 
 def start_upkeep() -> str | None:
-    """What to do if it has no unit.  Raises LocalError."""
+    """Start the unit of upkeep.  If there is none, return a line that says what to do.  Raises LocalError."""
     if not _UPKEEP.exists():
         return f"gc and scrub have no unit; write it with: qunfs deploy systemd DIR -o {_UNIT.parent} --force"
     _systemctl("start", [_UPKEEP.stem])
@@ -56,7 +56,7 @@ def start_upkeep() -> str | None:
 
 
 def stop_upkeep(cluster: Cluster) -> None:
-    """If it has a unit.  Raises LocalError."""
+    """Stop upkeep if it has a unit.  Raises LocalError."""
     if are_installed(cluster) and _UPKEEP.exists():
         _systemctl("stop", [_UPKEEP.stem])
 

@@ -1,4 +1,4 @@
-"""Updates that a mount has acknowledged and left in its contents folder: how commands find them, and what they say."""
+"""A mount may leave acknowledged updates in its contents folder.  Commands find and report them through this module."""
 
 import os
 from collections.abc import Iterator, Sequence
@@ -15,18 +15,18 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 REFUSED: Final = "updates refused"
-"""Among a mount's counters: acknowledged updates that did not take effect as they were."""
+"""A mount's counter of this name counts the acknowledged updates that did not take effect as they were."""
 
 _SOURCE: Final = "qunfs:"
 
 
 def source_naming(contents: Path) -> str:
-    """A device name for the mount table that tells the contents folder, even when the mount's process is gone."""
+    """Return a device name for the mount table that tells the contents folder, even after the mount was killed."""
     return _SOURCE + quote(os.fsencode(contents))
 
 
 def folder_named_at(mountpoint: Path) -> Path | None:
-    """The contents folder that the mount table has for a mount point."""
+    """Return the contents folder that the mount table has for a mount point."""
     source = mounts.source_at(followed(mountpoint))
     if source is not None and os.path.isabs(source):
         return _folder_on_record(Path(source), followed(mountpoint))
@@ -36,7 +36,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
 
 
 def _folder_on_record(directory: Path, mountpoint: Path) -> Path | None:
-    """The same where the table names the cluster's directory."""
+    """Return a mount's contents folder from its record, for a mount table that names only the cluster's directory."""
     from qunfs import cluster
 
     try:
@@ -47,7 +47,7 @@ def _folder_on_record(directory: Path, mountpoint: Path) -> Path | None:
 
 
 def left_in(folder: Path) -> str | None:
-    """What to tell the user of a folder that no mount uses; None if nothing is left there."""
+    """Return what to tell the user of a folder that no mount uses, or None if nothing is left there."""
     from qunfs.vfs.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
@@ -62,7 +62,7 @@ def left_in(folder: Path) -> str | None:
 
 
 def last_words(folder: Path) -> str | None:
-    """What to tell whoever has just ended the mount of a folder; None if the replicas have all that it acknowledged."""
+    """Return what to tell whoever has just ended the mount of a folder, or None if nothing was left or refused."""
     from qunfs.vfs.write_errors import take_refused
 
     left = left_in(folder)
@@ -75,7 +75,7 @@ def last_words(folder: Path) -> str | None:
 def complaints(
     loaded: "Cluster", running: Sequence[mounts.MountRecord], killed: Sequence[mounts.MountRecord]
 ) -> Iterator[str]:
-    """A line for each mount with refused updates, and for each known folder with updates that nobody is sending."""
+    """Yield a line for each mount with refused updates, and each known folder with updates that nobody is sending."""
     for record in running:
         if refused := int(record.statistics.get(REFUSED, 0)):
             yield f"{record.mountpoint}: replicas refused {counted(refused, 'acknowledged update')}; see its log"

@@ -1,4 +1,4 @@
-"""The upkeep that runs beside a machine's replicas: started and stopped with them.
+"""Upkeep runs beside a machine's replicas, and is started and stopped with them.
 
 It holds a lock on ``DIR/run/upkeep.pid`` from its first instant to its last, so nobody has to wait for its start.
 """
@@ -23,9 +23,9 @@ _MODULE = "qunfs.daemons.upkeep_process"
 
 
 def start(cluster: Cluster, metrics: str | None = None) -> str | None:
-    """Unless it runs or there is nothing to look after; what the operator has to know if it cannot.
+    """Start upkeep unless it runs or has nothing to look after.  Return a warning if it cannot start.
 
-    Its metrics get the port behind those of the replicas.
+    Its metrics get the port after those of the replicas.
     """
     if not cluster.replicates_contents:
         return None
@@ -42,7 +42,7 @@ def start(cluster: Cluster, metrics: str | None = None) -> str | None:
 
 
 def stop(cluster: Cluster) -> None:
-    """Returns when it is gone.  Raises LocalError."""
+    """Stop upkeep, and return when it is gone.  Raises LocalError."""
     units.stop_upkeep(cluster)
     if (pid := pid_of(cluster)) is not None:
         processes.send_signal(-pid, signal.SIGKILL)  # with its children: a run may be cut off anywhere
@@ -50,7 +50,7 @@ def stop(cluster: Cluster) -> None:
 
 
 def pid_of(cluster: Cluster) -> int | None:
-    """The process that :func:`start` has started, if it runs."""
+    """Return the process that :func:`start` has started, if it runs."""
     with suppress(OSError, ValueError), _opened(_pid_file(cluster), os.O_RDONLY) as file:
         if not _lock(file, fcntl.LOCK_SH) and _MODULE in processes.arguments_of(pid := int(file.read(32))):
             return pid

@@ -1,4 +1,4 @@
-"""What ``qunfs status`` says of gc and scrub."""
+"""This module words what ``qunfs status`` says of gc and scrub."""
 
 import math
 import shlex
@@ -10,12 +10,12 @@ from qunfs.upkeep.schedule import JOBS, Record, period_s
 
 
 def jobs_on(loaded: Cluster) -> list[str]:
-    """Those that are to run."""
+    """Return the jobs that are turned on."""
     return [job for job in JOBS if math.isfinite(period_s(loaded, job))]
 
 
 def complaints(loaded: Cluster, records: Mapping[str, Record], up_s: float = math.inf) -> Iterator[str]:
-    """Cause and remedy for each job that fails or is late.  ``up_s``: for how long the cluster has been running."""
+    """Yield cause and remedy for each job that fails or is late.  The cluster has been running for ``up_s`` seconds."""
     where = shlex.quote(str(loaded.directory))
     for job, record in records.items():
         every_s = period_s(loaded, job)
@@ -29,5 +29,5 @@ def complaints(loaded: Cluster, records: Mapping[str, Record], up_s: float = mat
 
 
 def date(seconds: int) -> str:
-    """In local time, and never in the future."""
+    """Format a time as local time.  One in the future is shown as now."""
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(min(seconds, time.time())))

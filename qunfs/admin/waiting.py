@@ -1,4 +1,4 @@
-"""How commands and daemons that work through a client begin and end: they await a quorum, and stop on a signal."""
+"""Commands and daemons that work through a client await a quorum when they begin, and stop on a signal."""
 
 import signal
 from collections.abc import Callable
@@ -17,7 +17,7 @@ from qunfs.protocol.model.operation import Credentials
 async def read_root(
     core: QuClient, service: MetadataService, who: Credentials, seconds: float, show: Callable[[str], None]
 ) -> nfsstat3:
-    """One operation that needs a quorum: what is missing is known only while one waits.  Raises LocalError."""
+    """Read the root's attributes, and show meanwhile what that waits for.  Raises LocalError after so many seconds."""
 
     async def give_up() -> None:
         with trio.move_on_after(seconds):
@@ -35,13 +35,13 @@ async def read_root(
 
 
 def no_quorum(core: QuClient, seconds: float) -> LocalError:
-    """What operations wait for, and what to do."""
+    """Return an error that says what operations wait for, and what to do."""
     reason = core.waiting(0.0) or "no answer from the replicas"
     return LocalError(f"{reason}, after {seconds:.0f} s; {ways_out(core.cluster.directory)}")
 
 
 async def cancel_on_signal(scope: trio.CancelScope, *numbers: signal.Signals) -> signal.Signals:
-    """Which of them has come."""
+    """Cancel a scope when one of the signals comes, and return that signal."""
     with trio.open_signal_receiver(*numbers) as signals:
         number = await anext(signals)
     scope.cancel()

@@ -1,4 +1,7 @@
-"""From a path to the mount that it lies in, without a request to that mount: it might wait, or repair something."""
+"""This module finds the mount that a path lies in.
+
+It sends that mount no request, which might wait or repair something.
+"""
 
 import contextlib
 import os
@@ -12,7 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 
 
 def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
-    """The mount point, and the path from there.  Raises LocalError."""
+    """Return the mount point, and the path from there.  Raises LocalError."""
     left, here, links = list(absolute(path).parts), Path("/"), 0
     while left and links < processes.LINKS_MAX:
         here = Path(os.path.normpath(here / left.pop(0)))
@@ -26,7 +29,7 @@ def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
 
 
 def cluster_of(mountpoint: Path) -> tuple[Cluster, str]:
-    """The cluster that a mount's command line names, and the mount's client.  Raises LocalError."""
+    """Return the cluster that a mount's command line names, and the mount's client.  Raises LocalError."""
     for pid in mounts.daemons_of(mountpoint):
         for word in processes.arguments_of(pid):
             with contextlib.suppress(OSError):
@@ -41,5 +44,8 @@ def cluster_of(mountpoint: Path) -> tuple[Cluster, str]:
 
 
 def trace_address(mountpoint: Path, pid: int) -> str:
-    """Where a mount's process takes tracers: an abstract Unix socket, which leaves no file behind."""
+    """Return the address at which a mount takes tracers.
+
+    It is an abstract Unix socket, which leaves no file behind.
+    """
     return f"\0qunfs-trace-{pid}-{mounts.device_at(mountpoint)}"

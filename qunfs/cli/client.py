@@ -24,14 +24,14 @@ Second = Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the 
 
 
 class Rights(StrEnum):
-    """What a client may do."""
+    """The rights say what a client may do."""
 
     READ_WRITE = "rw"
     READ_ONLY = "ro"
 
 
 class Squash(StrEnum):
-    """For whom it may not act."""
+    """Squashing says for whom a client may not act."""
 
     NONE = "none"
     ROOT = "root"

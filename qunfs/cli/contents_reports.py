@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 
 
 def print_json(done: "Collected | Scrubbed | Pushed", **more: object) -> None:
-    """An outcome for programs."""
+    """Print an outcome as JSON."""
     print(json.dumps(asdict(done) | more, indent=2))
 
 
 def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> None:
-    """Figures and plain texts."""
+    """Print a table of figures and plain texts."""
     cells = [[cell if isinstance(cell, str) else f"{cell:,}" for cell in row] for row in rows]
     print(*columns(heads, cells, texts=1, needed=len(heads)), sep="\n")
 
 
 def tell_litter(loaded: "Cluster", litter: Mapping[int, int]) -> None:
-    """The clients that have littered."""
+    """Print the clients that have littered."""
     for line in litter_lines(loaded, litter):
         print(line)
 
 
 def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
-    """The outcome of gc."""
+    """Print the outcome of gc."""
     deleted = "to be deleted" if dry_run else "deleted"
     rows = [
         (s.server, s.named, s.waiting, size(s.waiting_bytes), s.deleted, size(s.deleted_bytes)) for s in done.servers
@@ -52,7 +52,7 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
 
 
 def tell_scrubbed(done: "Scrubbed") -> None:
-    """The outcome of scrub."""
+    """Print the outcome of scrub."""
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
     _tell_troubles(done.troubles())
@@ -65,7 +65,7 @@ def tell_scrubbed(done: "Scrubbed") -> None:
 
 
 def tell_pushed(done: "Pushed", dry_run: bool) -> None:
-    """The outcome of push."""
+    """Print the outcome of push."""
     for path, why in done.left.items():
         print(f"{path} stays local: {why}")
     print(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")

@@ -13,10 +13,10 @@ from qunfs.upkeep.notices import Notice
 
 
 class ContentsStatus(BlockStatus):
-    """The status, and how it is printed."""
+    """This is the status of replicated contents, with the methods that print it."""
 
     def tell_of_blocks(self) -> None:
-        """For people."""
+        """Print the block servers, quotas and upkeep."""
         rows, where = self.servers(), shlex.quote(str(self.cluster.directory))
         heads = ("block server", "address", "state", "blocks", "used", "free")
         print("", *columns(heads, map(_cells, rows), texts=3, needed=6), *explanations(rows, "block server"), sep="\n")
@@ -36,7 +36,7 @@ class ContentsStatus(BlockStatus):
             tell(line)
 
     def tell_of_mounts(self) -> None:
-        """For people."""
+        """Print the mounts of other machines."""
         for mount in self.mounts:
             about = (
                 f"qunfs {mount['version']}, since {date(mount['since'])}, {counted(mount['open_files'], 'open file')}"

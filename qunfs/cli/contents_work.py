@@ -30,7 +30,7 @@ def run(
     work: Callable[[Survey, MetadataService], Awaitable[T]],
     source: Cluster | None = None,
 ) -> T:
-    """What comes of some work.  If nothing does, this says why and ends the command."""
+    """Run work on a survey and return its result.  If it fails, say why and end the command."""
     with working(1, PROGRESS_LINES_EVERY_S, _BAR_AFTER_S) as show:  # a log keeps each line
 
         async def surveyed(core: QuClient, service: MetadataService) -> T:

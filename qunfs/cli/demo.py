@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from qunfs.cli.demo_view import View
 
 STALL_SECONDS_MAX: Final = 120.0
-"""PostMark and the client's counters stand still this long: something is wrong, and waiting longer helps nobody."""
+"""If PostMark and the client's counters stand still for so long, something is wrong and the demonstration ends."""
 
 SETTLE_SECONDS: Final = 1.5
 """The mount publishes its counters once a second."""
@@ -68,7 +68,7 @@ def demo(
 
 
 def _run(system: "System", view: "View", expected: "Counts", files: int, transactions: int) -> None:
-    """PostMark with the faults, then the tables.  Raises LocalError when PostMark was wrong."""
+    """Run PostMark with the faults, and print the tables.  Raises LocalError if PostMark got a wrong result."""
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_story import Story
@@ -100,7 +100,7 @@ def _report(system: "System", story: "Story", result: "Result") -> "object":
 
 
 class _Watch:
-    """Called with PostMark's progress: plays the story, draws, and gives up when nothing moves any more."""
+    """This is called with PostMark's progress.  It plays the story, draws, and gives up when nothing moves any more."""
 
     def __init__(self, system: "System", story: "Story", view: "View") -> None:
         self._system, self._story, self._view = system, story, view

@@ -60,11 +60,11 @@ class View:
             self._live.stop()
 
     def step(self, text: str) -> None:
-        """Something of the setting-up or taking-down is done."""
+        """Show that a step of setting up or taking down is done."""
         self._console.print(f"{text} ...")
 
     def event(self, event: Event) -> None:
-        """A fault or its end."""
+        """Show a fault or its end."""
         line = Text(f"  {_clock(event.seconds)}  {event.text}", style="bold")
         self._events.append(line)
         if not self._console.is_terminal:
@@ -73,7 +73,7 @@ class View:
     def progress(
         self, at: PostmarkProgress, doing: Mapping[int, str], statistics: Mapping[str, float], waiting: str | None
     ) -> None:
-        """PostMark is here, the replicas do this, the mount's client counts that."""
+        """Show how far PostMark is, what the replicas do, and what the mount's client has counted."""
         self._move(at)
         self._replicas = Text("  replicas     ")
         for server, state in doing.items():

@@ -15,7 +15,7 @@ IMAGE: Final = f"qunfs:{__version__.replace('+', '-')}"
 
 
 class Kind(StrEnum):
-    """Whom the files are for."""
+    """The kind says which program the files are for."""
 
     SYSTEMD = "systemd"
     COMPOSE = "compose"

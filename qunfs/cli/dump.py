@@ -90,7 +90,7 @@ def _tell(written: "Written") -> None:
 
 @contextmanager
 def _output(name: str) -> Iterator[BinaryIO]:
-    """Where a dump goes; a file gets its name when the block is done, and is gone when that fails."""
+    """Open the output of a dump.  A file gets its name when the block ends, and is removed if that fails."""
     if name == "-":
         # one of our own: what a pipe no longer takes must not come up again when the process ends
         with open(sys.stdout.fileno(), "wb", closefd=False) as file:

@@ -83,7 +83,7 @@ def fsck(
 def _run(
     loaded: "Cluster", name: str, folder: Path, repair: bool, wait: float, on_progress: Callable[[str], None]
 ) -> "Report | None":
-    """The report; None when somebody has interrupted it.  Raises QunfsError, in groups too."""
+    """Run the check and return its report, or None if it was interrupted.  Raises QunfsError, possibly in a group."""
     from qunfs.admin.superuser import run_as
     from qunfs.fsck.check import Check
     from qunfs.vfs.belonging import open_folder
@@ -101,7 +101,7 @@ def _run(
 
 
 def as_object(report: "Report") -> dict[str, Any]:
-    """The report for programs."""
+    """Return the report as ``--json`` has it."""
     import dataclasses
 
     from qunfs.admin import lost_bytes

@@ -19,7 +19,7 @@ _LEGEND: Final = "x holds it, . does not, ? silent; a timestamp is time.client.d
 
 
 def describe(quorums: QuorumSystem, sight: Sight) -> Told:
-    """Everything that is shown, as JSON has it."""
+    """Return everything that is shown, as ``--json`` has it."""
     obj, histories = sight.obj, sight.histories
     everything = ObjectHistorySet.of(obj, histories, mask_of(list(histories)))
     proof = proven(quorums, [everything])
@@ -37,7 +37,7 @@ def describe(quorums: QuorumSystem, sight: Sight) -> Told:
 
 
 def _order(quorums: QuorumSystem, obj: int) -> list[int]:
-    """In which a new client asks."""
+    """Return the replicas in the order in which a new client asks them."""
     return list(Trust(quorums, lambda: 0).preference(obj).to_ask)
 
 
@@ -112,7 +112,7 @@ def _next_step(quorums: QuorumSystem, sight: Sight, proof: Proof) -> Told:
 
 
 def lines(told: Told) -> Iterator[str]:
-    """For people."""
+    """Yield the lines that are printed without ``--json``."""
     noun = "object" if told["type"] == "other" else told["type"]
     yield from wrapped(f"{noun} {told['id']}; preferred quorum: {named('replica', told['preferred_quorum'])}")
     yield from ("", *_table(told), *wrapped(_LEGEND), "")

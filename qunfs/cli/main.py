@@ -19,7 +19,7 @@ from qunfs.host.task_dump import dump_on_signal
 EXIT_FAILED = 1
 EXIT_USAGE = 2
 EXIT_NOT_CHECKED = 8
-"""In place of EXIT_FAILED for fsck, whose 1 says that all faults are repaired."""
+"""fsck fails with this in place of EXIT_FAILED, because its 1 says that all faults are repaired."""
 EXIT_INTERRUPTED = 130
 _DIGITS_MAX = 255
 """No name of a file is longer.  Python refuses to make an int or a float of a number that is much longer."""
@@ -61,7 +61,7 @@ def _refuse_endless_numbers(words: Sequence[str]) -> None:
 
 @contextlib.contextmanager
 def plain_errors(program: str, exit_code: int) -> Iterator[None]:
-    """Around a whole program: what qunfs or the system refuses becomes one line, and only a bug a traceback."""
+    """Turn what qunfs or the system refuses within the block into one line.  Only a bug gives a traceback."""
     open_standard_streams()
     accept_any_text()
     logging.getLogger("qunfs").addHandler(logging.NullHandler())  # only processes that serve have a log

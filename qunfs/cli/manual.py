@@ -12,7 +12,7 @@ _SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
 _VERBATIM: Final = "\b\n"
 """Begins a paragraph whose lines stay as they are."""
 _ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "^": r"\(ha"}
-"""Else these are markup, or come out as characters that a shell does not take for them."""
+"""Without escapes these characters are markup, or come out as look-alikes that a shell does not accept."""
 
 
 def files(top: Command) -> dict[str, str]:

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
 NOTICED_SECONDS: Final = 1.5
-"""By then clients have noticed that the file has changed; those that are mounts say so as well."""
+"""Within this time clients notice that the file has changed.  Mounts also say so."""
 RECONNECT_SECONDS: Final = 0.5
-"""For a client whose connection a replica has ended, to have another one before the next replica ends its own."""
+"""A client whose connection a replica has ended gets so long to reconnect, before the next replica ends its own."""
 
 
 def directory_and(first: str, second: str | None) -> tuple[Path, str]:
@@ -35,7 +35,7 @@ def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = No
 
 
 def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
-    """Have the replicas that run on this machine reload the file; their numbers.  Raises LocalError."""
+    """Have the replicas that run on this machine reload the file, and return their numbers.  Raises LocalError."""
     from qunfs.admin import members
 
     with Status() as status:

@@ -113,7 +113,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False) -> None:
 
 
 def await_word(reports: IO[str]) -> str | None:
-    """None when the mount works; else the reason, empty when the process ended without one."""
+    """Return None when the mount works, or else the reason.  That is empty if the process has ended without one."""
     with Status() as status:
         for line in reports:
             word, _, text = line.rstrip("\n").partition(" ")

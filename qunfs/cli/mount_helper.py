@@ -23,7 +23,7 @@ EXIT_NOT_MOUNTED: Final = 32
 _PARSER_USAGE: Final = 2
 """The parser's exit code for wrong usage, which is that of mount(8) for a system error."""
 _FLAGS: Final = ("client", "contents", "wait")
-"""Options for what ``qunfs mount`` has flags for."""
+"""These mount options become flags of ``qunfs mount``."""
 
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
 

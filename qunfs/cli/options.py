@@ -77,7 +77,10 @@ MetricsAddress = Annotated[
 
 
 def listen_on(address: str | None) -> None:
-    """For this process and those that it starts.  Raises typer's error for wrong usage."""
+    """Set the address to listen on, for this process and those that it starts.
+
+    Raises typer's error for wrong usage.
+    """
     import ipaddress
 
     from qunfs.cluster.model import LISTEN

@@ -41,7 +41,7 @@ class Status:
         self.clear()
 
     def show_on_terminal(self, text: str) -> None:
-        """What is not worth a line in a log."""
+        """Show a text only on a terminal, because it is not worth a line in a log."""
         if self.interactive:
             self.show(text)
 

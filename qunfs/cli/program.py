@@ -47,7 +47,10 @@ def top(
 
 
 def program(words: Sequence[str]) -> typer.Typer:
-    """What understands a command line: with the command that it begins with, or with all where it begins otherwise."""
+    """Return the parser for a command line.
+
+    It has only the command that the line begins with, or all if the line names none.
+    """
     app = typer.Typer(
         name="qunfs",
         no_args_is_help=True,

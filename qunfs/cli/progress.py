@@ -23,13 +23,13 @@ PROGRESS_EVERY_S: Final = 1.0
 
 
 PROGRESS_LINES_EVERY_S: Final = 10.0
-"""Where each is a line of its own."""
+"""Where progress cannot be written over, a new line comes at this interval."""
 
 T = TypeVar("T")
 
 
 def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str], None]:
-    """Show not every step, and none of what takes a moment only."""
+    """Return a function that shows progress only now and then, and not at all for short work."""
     next_at = time.monotonic() + after_s
     every = PROGRESS_EVERY_S if progress.interactive else PROGRESS_LINES_EVERY_S
 
@@ -47,7 +47,10 @@ def rarely(progress: Status, after_s: float = PROGRESS_AFTER_S) -> Callable[[str
 def working(
     failed: int, line_after_s: float = PROGRESS_AFTER_S, bar_after_s: float = PROGRESS_AFTER_S
 ) -> Iterator[Callable[[str], None]]:
-    """What shows how far the block is.  If it fails, however, this says why and ends the command with ``failed``."""
+    """Provide a function that shows progress.
+
+    If the block fails in any way, say why and end the command with ``failed``.
+    """
     try:
         with Status() as line:
             yield rarely(line, bar_after_s if line.interactive else line_after_s)
@@ -56,7 +59,7 @@ def working(
 
 
 def not_done(error: BaseException, failed: int) -> int:
-    """Say why a command has not come to its end; the exit code for that, ``failed`` unless it was interrupted."""
+    """Say why a command has not finished, and return its exit code.  That is ``failed`` unless it was interrupted."""
     import sqlite3
     import traceback
 
@@ -72,7 +75,7 @@ def not_done(error: BaseException, failed: int) -> int:
 
 
 def finished(result: T | None) -> T:
-    """What ``run_as`` has returned.  Raises KeyboardInterrupt if it was interrupted."""
+    """Return the result of ``run_as``, or raise KeyboardInterrupt if it was interrupted."""
     if result is None:
         raise KeyboardInterrupt
     return result

@@ -29,14 +29,14 @@ ROOM: Final = dict(zip(("live objects", "removed", "tombstones", "in use", "on d
 
 
 def headline(status: ClusterStatus) -> str:
-    """How many answer, and whether that is enough."""
+    """Return a line that says how many replicas answer, and whether that is enough."""
     n, waiting = status.cluster.n, what_is_missing(status)
     answer = f"{len(status.replicas)} of {counted(n, 'replica')} answer{'s' if n == 1 else ''}"
     return f"{answer}; operations " + (f"wait: {waiting}" if waiting else "run")
 
 
 def room_cells(row: Mapping[str, Any]) -> list[str]:
-    """For the columns of ROOM; dashes for what a replica does not say."""
+    """Return the cells for the columns of ROOM, with dashes for what a replica does not say."""
     return [
         "-" if key not in row else size(int(row[key])) if key.startswith("bytes") else f"{int(row[key]):,}"
         for key in ROOM.values()
@@ -63,7 +63,7 @@ def explanations(rows: Sequence[Mapping[str, Any]], noun: str = "replica") -> It
 
 
 def accusations(found: Sequence[Suspect]) -> Iterator[str]:
-    """The suspects for people, in lines that fit the screen."""
+    """Yield the suspects in lines that fit the screen."""
     for suspect in found:
         verdict = "proof of a lie" if suspect["proof"] else "under suspicion"
         first, last = _clock(suspect["first"]), _clock(suspect["last"])
@@ -73,7 +73,7 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
 
 
 def table(found: Sequence[Suspect]) -> "Table":
-    """The same as a wide table."""
+    """Return the suspects as a wide table."""
     from rich.table import Table
     from rich.text import Text
 

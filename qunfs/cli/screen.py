@@ -18,12 +18,12 @@ _CLAUSE: Final = re.compile(r" qunfs .*|.+?(?:[:;](?= )|$)")
 
 
 def width() -> int:
-    """Of the terminal; 80 for a file or a pipe."""
+    """Return the width of the terminal, or 80 for a file or a pipe."""
     return max(20, shutil.get_terminal_size().columns) if sys.stdout.isatty() else COLUMNS
 
 
 def wrapped(text: str, indent: str = "") -> list[str]:
-    """Broken between words."""
+    """Break a text between words, into lines that fit the screen."""
     return textwrap.wrap(
         plain(text), width(), initial_indent=indent, subsequent_indent=indent or _GAP, break_on_hyphens=False
     )
@@ -43,7 +43,10 @@ def tell(sentence: str) -> None:
 
 
 def tell_whole(sentence: str) -> None:
-    """The same on a terminal.  Elsewhere it is one line, however long its path: scripts look for it."""
+    """Print a sentence as :func:`tell` does on a terminal.
+
+    Elsewhere it stays one line, because scripts look for it.
+    """
     if sys.stdout.isatty():
         tell(sentence)
     else:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
-    """Print what ``--check`` finds; the exit code."""
+    """Print what ``--check`` finds, and return the exit code."""
     from qunfs.admin.health import verdict
 
     health, summary, problems = verdict(directory, client, seconds)
@@ -167,7 +167,7 @@ def _tell_of_links(status: ClusterStatus) -> None:
 
 
 def _doing(loaded: Cluster, record: MountRecord, waiting: str | None) -> str:
-    """What a mount does, for its line."""
+    """Return the words that say what a mount does."""
     if _is_detached(record):
         ends = "is detached and ends when the last program has left it"
         return f"{ends}; waits:" if record.waiting else ends

@@ -11,7 +11,10 @@ _ANY_TEXT: Final = "qunfs-any-text"
 
 
 def open_standard_streams() -> None:
-    """Have all three, also when whoever started this has closed some: the next pipe would be taken for them."""
+    """Open any of the three standard streams that the caller has closed.
+
+    Otherwise the next pipe would be taken for it.
+    """
     for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         if getattr(sys, name) is None:
             null = os.open(os.devnull, os.O_RDWR)
@@ -44,7 +47,7 @@ def flush_output() -> None:
 
 
 def last_words(text: str = "") -> None:
-    """Write to standard error, and what is left in both streams, as far as that goes: the exit code is to stand."""
+    """Write to standard error and flush both streams.  Errors are ignored, so that the exit code stays."""
     with contextlib.suppress(OSError):
         flush_output()
     with contextlib.suppress(OSError):

@@ -63,7 +63,7 @@ async def watch(core: QuClient, delay_s: float, iterations: int | None) -> None:
 
 
 async def _take_the_screen(core: QuClient, console: Console, delay_s: float) -> int | None:
-    """Until q is pressed, or a signal comes, which is returned."""
+    """Show pictures until q is pressed or a signal comes.  Return that signal, if any."""
     with (
         trio.open_signal_receiver(signal.SIGTERM, signal.SIGTSTP) as signals,
         _single_keys(),

@@ -29,7 +29,7 @@ _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
 
 
 def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
-    """The exit code, as a shell would give it.  Raises LocalError."""
+    """Run and trace a command, and return its exit code as a shell would give it.  Raises LocalError."""
     with (
         _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
         mount.makefile() as told,

@@ -14,7 +14,10 @@ from qunfs.host import mounts, processes
 
 NAME: Final = "umount.fuse.qunfs"
 _PATIENCE_S: Final = 20.0
-"""Longer than a mount tries to send.  One that is still there serves a bind mount or another mount namespace."""
+"""This is longer than a mount tries to send.
+
+A mount that is still there then serves a bind mount or another mount namespace.
+"""
 
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
 

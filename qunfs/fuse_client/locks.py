@@ -1,4 +1,4 @@
-"""flock(2) and fcntl(2)'s locks on a mount: from the kernel's requests to the locker's."""
+"""This module turns the kernel's requests for flock(2) and fcntl(2) locks into requests to the locker."""
 
 import errno
 import fcntl
@@ -22,7 +22,9 @@ from qunfs.vfs.open_file import Handle
 
 _WAL_RANGE: Final = (128, 129)
 _WAL_SUFFIX: Final = b"-shm"
-"""Each user of a database in SQLite's WAL mode holds a shared lock there, and shares the file through a mapping."""
+"""Each user of a database in SQLite's WAL mode holds a shared lock on that range of such a file, and shares the file
+through a mapping.
+"""
 
 _LOOKS_MAX: Final = 10
 _LOOK_S: Final = 0.01
@@ -32,15 +34,20 @@ _Owner = tuple[int, Kind]
 
 
 class MountLocks:
-    """Answers the kernel's requests about locks."""
+    """This answers the kernel's requests about locks."""
 
     def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], names: NameCache) -> None:
         self._locks, self._locker, self._handles, self._names = locks, locks.locker, handles, names
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
-        """By file, those who may have locks on it, each with the handle that it has last locked through."""
+        """For each file, this maps the owners that may have locks on it to the handle that each has last locked
+        through.
+        """
 
     def at_once(self, request: LockRequest) -> bool:
-        """Serve a request if it is the commonest: for a record lock, with nothing to wait for or to tell."""
+        """Serve the commonest request, which is for a record lock and has nothing to wait for or to report.
+
+        Return False for any other.
+        """
         start, kind, handle = request.start, request.kind, self._handles.get(request.fh)
         if handle is None or start == _WAL_RANGE[0]:
             return False
@@ -112,7 +119,10 @@ class MountLocks:
         return await asked.outcome()
 
     async def before_unlink(self, directory: int, name: bytes) -> None:
-        """Removing a lock file hands over as well: the next holder locks a new one."""
+        """Commit what the holders of a lock file have written.
+
+        Removing it hands the lock over, since the next holder locks a new file.
+        """
         obj = self._names.object_at(directory, name)
         if obj in self.owners and (users := {lock.uid for lock in self._locker.held(obj)}):
             await self._locks.settle(0, users)
@@ -120,7 +130,7 @@ class MountLocks:
     # --- closing: the kernel sends no unlock --------------------------------------------------------------------------
 
     async def flush(self, obj: int, owner: int, flushing: Coroutine[Any, Any, None]) -> None:
-        """Any close by a process ends its record locks on the file, after the commit."""
+        """Commit the file and end a process's record locks on it, as any close by that process does."""
         try:
             await flushing
         finally:
@@ -128,11 +138,14 @@ class MountLocks:
                 await self._locker.recover(obj)
 
     def release(self, obj: int, fh: int) -> None:
-        """Ends the locks of an open file.  At once: the kernel does not wait for this, and nor does the program."""
+        """End the locks of an open file.
+
+        This must not wait, because neither the kernel nor the program waits for it.
+        """
         self._end(obj, [owner for owner, last in self.owners[obj].items() if last == fh])
 
     def _end(self, obj: int, owners: list[_Owner]) -> bool:
-        """Whether a lock of theirs had been lost."""
+        """End the locks of some owners, and return whether one of those had been lost."""
         known, was_lost = self.owners.get(obj, {}), False
         for owner in owners:
             if known.pop(owner, None) is not None:
@@ -143,7 +156,10 @@ class MountLocks:
 
 
 async def _is_of_open_file(thread: int) -> bool:
-    """Whether a thread waits for an OFD lock, which any thread may end the wait for.  FUSE does not tell."""
+    """Return whether a thread waits for an OFD lock, which FUSE does not tell.
+
+    Any thread can release such a lock, so the wait is no deadlock.
+    """
     for _ in range(_LOOKS_MAX):
         if call := call_of(thread).split():
             return int(call[2], 16) == fcntl.F_OFD_SETLKW
@@ -152,7 +168,10 @@ async def _is_of_open_file(thread: int) -> bool:
 
 
 async def _until_done(asked: Request) -> None:
-    """It waits only for servers and for a holder's answer, so programs expect no EINTR."""
+    """Wait for a request that does not block.
+
+    That takes only the servers' and a holder's answers, so programs expect no EINTR.
+    """
     with may_give_up():
         await asked.wait(math.inf)
 

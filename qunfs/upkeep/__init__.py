@@ -1,1 +1,1 @@
-"""Looking after replicated contents, and what clients tell each other of it (docs/guides/contents.md)."""
+"""Upkeep looks after replicated contents, and tells other machines how that went (docs/guides/contents.md)."""

@@ -1,9 +1,9 @@
-"""Deletes the blocks that no file names.
+"""Garbage collection deletes the blocks that no file names.
 
-A new root consists of blocks of the old one and of blocks that were put a short while before: at most FRESH_NS, and
-at most half the cluster's grace.  A put pardons.  So when a block has stayed condemned for the grace, no file can come
-to name it any more.  If a survey that *begins* after this does not find it, it is garbage for good.  All times are
-those of the server that has the block.  Nothing here depends on who made a mark, so collectors need no lock.
+A new root consists of blocks of the old one and of blocks that were put a short while before: at most FRESH_NS, and at
+most half the cluster's grace.  A put removes a block's mark.  So when a block has stayed marked for the grace, no file
+can come to name it any more.  If a survey that *begins* after this does not find it, it is garbage for good.  All times
+are those of the server that has the block.  Nothing here depends on who made a mark, so collectors need no lock.
 """
 
 import time
@@ -24,7 +24,7 @@ _WHENEVER: Final = 1 << 62
 
 @dataclass(slots=True)
 class Swept:
-    """The copies on one server, by what became of them."""
+    """This counts the copies on one server by what became of them."""
 
     server: int
     named: int = 0
@@ -36,7 +36,7 @@ class Swept:
 
 @dataclass(slots=True)
 class Collected:
-    """What a collection did, or would do."""
+    """This says what a collection did, or would do."""
 
     files: int
     blocks: int
@@ -46,12 +46,15 @@ class Collected:
     litter: dict[int, int] = field(default_factory=dict)
 
     def undone(self) -> str:
-        """What is left for the operator; empty if nothing."""
+        """Return what is left for the operator to do, or an empty string."""
         return "; ".join(left_out_lines(self.left_out))
 
 
 async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Collected:
-    """With a grace of 0, what is condemned goes in the same run.  Raises LocalError before it has marked anything."""
+    """Mark the blocks that no file names, and delete those whose grace is over.
+
+    With a grace of 0, they go in the same run.  A LocalError comes before anything is marked.
+    """
     holders, inventory = survey.holders, survey.inventory
     sweep = _Sweep(survey, grace_ns, dry_run)
     await holders.each(sweep.read_clock)
@@ -64,7 +67,10 @@ async def collect(survey: Survey, grace_ns: int, dry_run: bool = False) -> Colle
 
 
 def _require_that_no_node_returns(survey: Survey) -> None:
-    """A server that is away may have the last copy.  That takes more than t faults, but need not cost the file."""
+    """Stop if a node is missing while servers are away.
+
+    One of them may have the last copy, and then the file can still be saved.
+    """
     if survey.lacks_nodes and survey.holders.left_out:
         raise LocalError(
             f"a file lacks a list of blocks, and block servers are left out ({survey.holders.reasons()}): "
@@ -73,7 +79,10 @@ def _require_that_no_node_returns(survey: Survey) -> None:
 
 
 def _require_right_clock(now_ns: int) -> None:
-    """Marks by a clock that is behind, and deletions by one that is ahead, would cut the grace short."""
+    """Refuse a server with a wrong clock.
+
+    Marks by a clock that is behind, and deletions by one that is ahead, would cut the grace short.
+    """
     off_ns = abs(now_ns - time.time_ns())
     if off_ns > DEFAULT_LIMITS.client_time_window_ns:
         raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: set them right")

@@ -1,4 +1,4 @@
-"""All block servers asked at once, doing without those that fail."""
+"""This module asks all block servers at once, and leaves out those that fail."""
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -13,7 +13,7 @@ from qunfs.protocol.model.errors import LocalError
 
 READ_TOGETHER: Final = 32
 PATIENCE_S: Final = 60.0
-"""How far a server may fall behind.  Delays add up, so a liar gains nothing by answering each time just in time."""
+"""A server may fall behind by so much.  Delays add up, so a liar gains nothing by answering each time just in time."""
 _SLOWER_MAX: Final = 4
 """A server falls behind when it takes so many times as long as all but b, and a round trip more."""
 _ROUND_TRIP_S: Final = 0.25
@@ -21,7 +21,7 @@ _ROUND_TRIP_S: Final = 0.25
 
 @dataclass(slots=True)
 class Copies:
-    """Who has a block, and the block if it was read."""
+    """This says which servers have a block, and has its bytes if it was read."""
 
     name: bytes
     servers: set[int] = field(default_factory=set)
@@ -29,25 +29,28 @@ class Copies:
 
 
 def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
-    """For people."""
+    """Return a line for each server that was left out."""
     return [f"block server {server} was left out: {why}" for server, why in sorted(reasons.items())]
 
 
 class Holders:
-    """``source``: those of another cluster with the same key, for blocks that none of these has."""
+    """These are a cluster's block servers.
+
+    ``source`` has those of another cluster with the same key, which are asked for blocks that none of these has.
+    """
 
     def __init__(self, blocks: BlockClient, source: "Holders | None" = None) -> None:
         self.blocks: Final = blocks
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}
-        """By server, why it is asked no more."""
+        """This says why each of these servers is asked no more."""
         self._source = source
         self._behind_s = [0.0] * self.quorums.n
 
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
         """Do something with each server.  One that raises OSError or falls too far behind is left out from now on.
 
-        ``allowed_s`` is for work that is not shared evenly: what a server may take even if the others take no time.
+        If the work is not shared evenly, a server may take ``allowed_s`` even if the others take no time.
         """
         busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.left_out}
         began, due = trio.current_time(), math.inf
@@ -81,7 +84,7 @@ class Holders:
         return PATIENCE_S - self._behind_s[server]
 
     def reasons(self) -> str:
-        """Who is left out and why, in one line."""
+        """Return one line that says which servers are left out, and why."""
         return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
 
     def require_enough(self) -> None:
@@ -90,7 +93,7 @@ class Holders:
             raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
 
     async def claims(self, names: Sequence[bytes]) -> list[Copies]:
-        """Who says that it has each block."""
+        """Return which servers say that they have each block."""
         found = [Copies(name) for name in names]
 
         async def ask(server: int) -> None:
@@ -102,7 +105,10 @@ class Holders:
         return found
 
     async def read(self, names: Sequence[bytes]) -> list[Copies]:
-        """Who serves each block.  One that comes without bytes is gone for certain; in doubt this raises LocalError."""
+        """Read each block from all servers.
+
+        One that is returned without bytes is gone for certain.  In doubt this raises LocalError.
+        """
         found = [Copies(name) for name in names]
 
         async def ask(server: int) -> None:

@@ -1,7 +1,7 @@
-"""Deletes the local contents of files that other clients have removed.  The mount or NFS server of the folder does it.
+"""A mount or NFS server deletes from its folder the contents of files that other clients have removed.
 
 As with blocks, one run marks and a run after the grace deletes.  ``FOLDER/garbage`` has a line for each mark, with the
-file's id and the time; its own mtime is the end of the last run.
+file's id and the time.  Its own mtime is the end of the last run.
 """
 
 import logging
@@ -29,7 +29,7 @@ log = logging.getLogger("qunfs.mount")
 
 MARKS: Final = "garbage"
 _MARKS_MAX: Final = 200_000
-"""Some 20 MB during a run.  Other garbage waits for a later one."""
+"""So many marks take some 20 MB during a run.  Other garbage waits for a later run."""
 _TOGETHER: Final = 64
 _REST: Final = 4
 """A run pauses for so many times as long as it has worked."""
@@ -58,9 +58,10 @@ def _ended(folder: Path) -> float:
 
 
 async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
-    """How many files' contents were deleted.  Raises OSError and QunfsError.
+    """Mark and delete garbage, and return how many files' contents were deleted.  Raises OSError and QunfsError.
 
-    Those of a file that the replicas have never had stay: they are all that is left if its creation was lost.
+    The contents of a file that the replicas have never had stay, since they are all that is left if its creation was
+    lost.
     """
     old, new = await trio.to_thread.run_sync(_read_marks, folder), dict[int, int]()
     who, deleted = Credentials(os.getuid(), os.getgid()), 0

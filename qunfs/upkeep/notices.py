@@ -1,7 +1,7 @@
-"""Signed JSON objects in registers.
+"""A *notice* is a signed JSON object in a register.
 
-Any client that may write can write any register, and a read does not tell who did.  So a *notice* is a signature of
-its own, over the register's name and the text, followed by the text.  Even then its client may be lying.
+Any client that may write can write any register, and a read does not tell who did.  So a notice begins with a signature
+of its own, over the register's name and the text.  Even then its client may be lying.
 """
 
 import json
@@ -27,7 +27,10 @@ async def post(registers: Registers, name: str, client: str, fields: Mapping[str
 
 
 async def read(registers: Registers, name: str, shape: Mapping[str, type]) -> Notice | None:
-    """None if the register was never written; empty if it holds no notice of this shape."""
+    """Return a notice, or None if the register was never written.
+
+    The result is empty if the register holds no genuine notice of this shape.
+    """
     try:
         value = await registers.read(name)
     except Unsettled:  # as when its writer has got other keys
@@ -45,12 +48,15 @@ async def read(registers: Registers, name: str, shape: Mapping[str, type]) -> No
 
 
 def is_past(seconds: int) -> bool:
-    """Whether a correct clock can have shown this time."""
+    """Return whether a correct clock can have shown this time."""
     return seconds <= time.time() + DEFAULT_LIMITS.client_time_window_ns / 1e9
 
 
 def shaped(untrusted: object, shape: Mapping[str, type]) -> Notice:
-    """Just these fields, with texts fit for a terminal; empty unless all are there and of their types."""
+    """Return just the fields of a shape, with texts fit for a terminal.
+
+    The result is empty if a field is missing or of another type.
+    """
     if not isinstance(untrusted, dict) or any(type(untrusted.get(name)) is not kind for name, kind in shape.items()):
         return {}
     if any(kind is int and not 0 <= untrusted[name] < _NUMBER_END for name, kind in shape.items()):

@@ -1,8 +1,8 @@
-"""Mounts and NFS servers, seen from every machine.
+"""Mounts and NFS servers publish records, so that every machine sees them.
 
 A client has the registers ``mounts/NAME/0``, ``mounts/NAME/1`` and so on.  A mount takes the first that no other is
 using, so readers can stop at the first that was never written.  If two take the same, the loser notices and moves on.
-Nothing is written at the end: a record that is not renewed ages out.
+A mount writes nothing at its end, since a record that is not renewed ages out.
 """
 
 import logging
@@ -24,11 +24,11 @@ from qunfs.upkeep.notices import Notice
 
 RENEW_S: Final = 30.0
 LOOK_S: Final = 2.0
-"""How soon news is published, and a new place is checked."""
+"""Within this time news is published, and a newly taken register is checked."""
 AGE_MAX_S: Final = 120.0
 PLACES: Final = 64
 OPEN_FILES: Final = "open files"
-"""Among a mount's counters."""
+"""This is the name of one of a mount's counters."""
 
 _SUSPECTS_MAX: Final = 16
 _WHO: Final = {"host": str, "directory": str, "pid": int, "mountpoint": str, "since": int}
@@ -71,7 +71,7 @@ def _news(record: MountRecord) -> object:
 
 
 def fields_of(cluster: Cluster, record: MountRecord) -> Notice:
-    """What is published of a mount."""
+    """Return the fields that are published of a mount."""
     fields = {
         **_here(cluster),
         "pid": record.pid,
@@ -92,18 +92,18 @@ def _here(cluster: Cluster) -> Notice:
 
 
 def is_here(cluster: Cluster, notice: Notice) -> bool:
-    """Whether a mount is one of those that keep a record in this cluster directory too."""
+    """Return whether a mount also keeps a record in this cluster directory."""
     return _here(cluster).items() <= notice.items()
 
 
 def suspects_to_tell(suspects: Iterable[Mapping[str, Any]]) -> list[Notice]:
-    """The gravest, as they go into a notice."""
+    """Return the gravest suspects in the form in which a notice has them."""
     gravest = sorted(suspects, key=lambda one: not one["proof"])[:_SUSPECTS_MAX]
     return [notices.shaped({**one, "first": int(one["first"]), "last": int(one["last"])}, _SUSPECT) for one in gravest]
 
 
 def suspects_in(notice: Notice, n: int) -> list[Notice]:
-    """Those that make sense."""
+    """Return those of a notice's suspects that make sense."""
     told = [notices.shaped(one, _SUSPECT) for one in notice["suspects"][:_SUSPECTS_MAX]]
     return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
 
@@ -117,7 +117,7 @@ async def _find_place(registers: Registers, client: str, own: Notice, last: int 
 
 
 async def mounts_of(registers: Registers, client: str) -> list[Notice]:
-    """The records that a client's mounts have renewed lately.  Waits while too few servers answer."""
+    """Return the records that a client's mounts have renewed lately.  This waits while too few servers answer."""
     found = []
     for place in range(PLACES):
         notice = await _record_at(registers, client, place)

@@ -1,6 +1,7 @@
-"""Moves the files of a contents folder to the block servers.
+"""A push moves the files of a contents folder to the block servers.
 
-First the blocks, then the root, and only then does the local copy go.  So a push may be killed anywhere and run again.
+It stores the blocks, then sets the root, and only then deletes the local copy.  So it may be killed anywhere and run
+again.
 """
 
 import errno
@@ -39,14 +40,14 @@ _FILES_AT_ONCE: Final = 8
 
 @dataclass(slots=True)
 class Pushed:
-    """What a push did, or would do."""
+    """This says what a push did, or would do."""
 
     files: int = 0
     bytes: int = 0
     elsewhere: int = 0
-    """Files whose contents are in other folders."""
+    """So many files have their contents in other folders."""
     left: dict[str, str] = field(default_factory=dict)
-    """By path, why a file stays local."""
+    """This maps the path of each file that stays local to the reason."""
 
 
 class _Stays(Exception):
@@ -54,7 +55,10 @@ class _Stays(Exception):
 
 
 async def push(survey: Survey, service: MetadataService, vault: Vault, folder: Path, dry_run: bool) -> Pushed:
-    """Raises LocalError for a folder that is foreign, in use or has unsent updates, and when servers are full."""
+    """Push a folder.
+
+    Raises LocalError if it is another cluster's, is in use or has unsent updates, or if the servers are full.
+    """
     if not os.path.exists(folder / "store"):  # noqa: ASYNC240 - nothing else runs yet
         raise LocalError(f"{folder} is no contents folder: name one with --contents, or its client with --client")
     with closing(open_folder(survey.core.cluster, folder)) as store:
@@ -64,7 +68,7 @@ async def push(survey: Survey, service: MetadataService, vault: Vault, folder: P
 
 
 class _Anchor:
-    """A file that names what a long push has stored so far.  Without it, those blocks would be garbage in time."""
+    """An anchor is a file that names what a long push has stored so far.  Without it, gc could delete those blocks."""
 
     def __init__(self, service: MetadataService, store: bytes) -> None:
         self._service, self._name = service, b".qunfs-push-" + store.hex().encode()
@@ -79,7 +83,7 @@ class _Anchor:
         _expect(held.status)
 
     async def remove(self) -> None:
-        """Also one that a killed push has left."""
+        """Remove the anchor, even one that a killed push has left."""
         await self._service.remove(SUPERUSER, ROOT, self._name)
         self._obj = 0
 
@@ -188,7 +192,7 @@ class _Push:
         _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored, holes)).status)
 
     async def _store_blocks(self, draft: Draft, size: int) -> int:
-        """Returns how many holes that adds."""
+        """Store a draft's blocks, and return how many holes that adds."""
         try:
             version = await draft.store(size, cached=False)
         except OSError as error:
@@ -207,7 +211,7 @@ def _expect(status: nfsstat3) -> None:
 
 
 def _data_of(fd: int, size: int) -> Iterator[tuple[int, bytes]]:
-    """Offset and bytes of each block of a file that is not all hole."""
+    """Yield the offset and bytes of each block of a file that is not all hole."""
     offset = 0
     while (offset := _next_data(fd, offset, size)) < size:
         offset -= offset % BLOCK_BYTES

@@ -1,6 +1,6 @@
-"""The records of gc and scrub, in the registers ``upkeep/gc`` and ``upkeep/scrub``.
+"""The registers ``upkeep/gc`` and ``upkeep/scrub`` hold a record of each job.
 
-They save work and tell how it went.  No file's safety depends on them: any number of runs may overlap.
+The records save work and tell how it went.  No file's safety depends on them, since any number of runs may overlap.
 """
 
 import os
@@ -19,11 +19,14 @@ from qunfs.upkeep.schedule import Record, minute_or
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
-"""Within which two machines that found a job due have both said that they will do it."""
+"""Within this time, two machines that found a job due have both said that they will do it."""
 
 
 async def read(registers: Registers, job: str) -> Record | None:
-    """None if there has never been one.  Waits while too few servers answer, and raises QunfsError."""
+    """Return a job's record, or None if there has never been one.
+
+    This waits while too few servers answer, and raises QunfsError.
+    """
     notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
     if notice is None:
         return None
@@ -34,7 +37,7 @@ async def read(registers: Registers, job: str) -> Record | None:
 
 
 async def current(registers: Registers, job: str, client: str) -> Record:
-    """Like :func:`read`.  If there is none to go by, the first period begins now."""
+    """Return a job's record.  If there is none, the first period begins now."""
     record = await read(registers, job) or Record(int(time.time()))
     if not record.at and is_keeper(registers.cluster.client(client)):
         await write(registers, job, client, record)
@@ -54,7 +57,7 @@ async def note_end(registers: Registers, job: str, client: str, began: float, tr
 
 
 async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[Record, bool]:
-    """The record, and whether this process is to run the job now."""
+    """Return a job's record, and whether this process is to run the job now."""
     record = await current(registers, job, client)
     if record.due(every_s) > time.time():
         return record, False

@@ -1,4 +1,4 @@
-"""Counts the copies of every block that a file names, and makes those that are missing."""
+"""A scrub counts the copies of every block that a file names, and makes those that are missing."""
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -16,27 +16,27 @@ from qunfs.upkeep.survey import Survey
 WITHHOLDS: Final = "it does not serve blocks that it has just taken: it lies, or its disk fails"
 REGISTER: Final = "contents/scrubbed"
 NOTICE: Final = {"blocks": int, "short": int, "lost_files": int, "quick": bool, "suspects": list}
-"""What status is told of the last scrub."""
+"""These fields tell status of the last scrub."""
 _BYTES_PER_S_MIN: Final = 1 << 20
 """A server that takes copies more slowly falls behind."""
 
 
 @dataclass(slots=True)
 class Held:
-    """The copies on one server."""
+    """This counts the copies on one server."""
 
     server: int
     good: int = 0
     lacking: int = 0
-    """Those that belong on it and were missing or wrong."""
+    """So many copies belong on the server, and were missing or wrong."""
     made: int = 0
     trouble: str = ""
-    """Why it was given no more."""
+    """This says why the server was given no more copies."""
 
 
 @dataclass(slots=True)
 class Scrubbed:
-    """What a scrub found and did."""
+    """This says what a scrub found and did."""
 
     servers: list[Held]
     files: int = 0
@@ -44,25 +44,25 @@ class Scrubbed:
     blocks: int = 0
     mended: int = 0
     short: int = 0
-    """Blocks that are left with some copies, but too few."""
+    """So many blocks are left with some copies, but too few."""
     lost: list[tuple[int, str]] = field(default_factory=list)
-    """Id and path of the files that cannot be read in full."""
+    """These are the ids and paths of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
     litter: dict[int, int] = field(default_factory=dict)
 
     def troubles(self) -> dict[int, str]:
-        """By server, why it may lack copies."""
+        """Return the servers that may lack copies, each with the reason."""
         return {held.server: held.trouble for held in self.servers if held.trouble} | self.left_out
 
     def undone(self) -> str:
-        """What is left for the operator; empty if nothing."""
+        """Return what is left for the operator to do, or an empty string."""
         lost = [f"{len(self.lost)} files cannot be read in full, such as {path}" for _, path in self.lost[:1]]
         short = [f"{self.short} blocks have too few copies"] * bool(self.short)
         return "; ".join([*lost, *short, *left_out_lines(self.troubles())])
 
 
 class Scrub:
-    """``quick``: take the servers' word for a block if all that should have it say so."""
+    """This is one scrub.  A ``quick`` one does not read a block if all servers that should have it say that they do."""
 
     def __init__(self, survey: Survey, *, quick: bool = False, dry_run: bool = False) -> None:
         self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
@@ -139,14 +139,14 @@ class Scrub:
         return self._wanted - len(copies.servers - self._liars)
 
     def _takers(self, copies: Copies) -> list[int]:
-        """Who is to get a copy: all whom readers ask first, and as many others as it takes."""
+        """Return the servers that are to get a copy: all that readers ask first, and as many others as it takes."""
         order = placing.preference(copies.name, self._n)
         unfit = copies.servers | self._holders.left_out.keys()
         able = [server for server in order if server not in unfit and not self._done.servers[server].trouble]
         return able[: max(self._lacks(copies), len(set(able) & set(order[: self._wanted])))]
 
     async def _mend(self, blocks: Sequence[Copies]) -> None:
-        """This ends, because a server either takes its share or gets no other."""
+        """Make missing copies.  The loop ends because a server either takes its share or gets no other."""
         while True:
             shares: defaultdict[int, list[Copies]] = defaultdict(list)
             for copies in blocks:
@@ -176,7 +176,7 @@ class Scrub:
 
 
 def add_to_report(report: Report, done: Scrubbed) -> None:
-    """Say it in the terms of a check."""
+    """Add a scrub's outcome to the report of a check."""
     report.notes.append(f"{done.files} files have replicated contents, in {done.blocks} blocks")
     report.notes += left_out_lines(done.troubles())
     for obj, path in done.lost:

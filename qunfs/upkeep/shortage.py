@@ -1,4 +1,4 @@
-"""Whether the block servers are out of space, so that gc must not wait for its period."""
+"""This module tells whether the block servers are out of space, in which case gc must not wait for its period."""
 
 import contextlib
 from collections.abc import Sequence
@@ -17,14 +17,14 @@ _SHORT_BYTES: Final = 4 << 20
 
 
 class Shortage(NamedTuple):
-    """What is used up."""
+    """A shortage says what is used up."""
 
     disks: bool = False
     quota: bool = False
 
 
 def shortage_of(cluster: Cluster, usages: Sequence[Usage]) -> Shortage:
-    """By the rule that fails writes, so that liars cannot invent one."""
+    """Judge the space by the same rule that fails writes, so that liars cannot invent a shortage."""
 
     def is_short(spaces: list[int]) -> bool:
         told = [Left(Status.FULL, max(0, space)) for space in spaces]
@@ -43,7 +43,7 @@ def shortage_of(cluster: Cluster, usages: Sequence[Usage]) -> Shortage:
 
 
 async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:
-    """Servers that do not answer count as having space."""
+    """Ask the block servers what is used up.  Those that do not answer count as having space."""
     blocks = BlockClient(cluster, client)
     usages: list[Usage] = []
 

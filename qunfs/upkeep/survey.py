@@ -1,6 +1,6 @@
-"""Finds every block that a file names, or fails.
+"""A survey finds every block that a file names, or fails.
 
-Files are found by their ids, in the replicas' own lists: a walk by names would miss what is renamed meanwhile.
+It finds files by their ids in the replicas' own lists, because a walk by names would miss what is renamed meanwhile.
 """
 
 from array import array
@@ -33,14 +33,14 @@ _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 _SETTLED_TOGETHER: Final = 16
 
 Progress = Callable[[str, int, int], None]
-"""Of what is counted, how many are done, and of how many.  With a total of 0 the text stands alone."""
+"""This gets what is counted, how many are done, and the total.  With a total of 0 the text stands alone."""
 OnFile = Callable[[int, fattr3, bytes], None]
-"""Of a file's id, attributes and root."""
+"""This gets a file's id, attributes and root."""
 
 
 @dataclass(slots=True)
 class Survey:
-    """Fills an inventory.  Every method raises LocalError rather than leave something out."""
+    """A survey fills an inventory.  Every method raises LocalError rather than leave something out."""
 
     core: QuClient
     holders: Holders
@@ -48,16 +48,19 @@ class Survey:
     inventory: Inventory
     progress: Progress
     lacks_nodes: bool = False
-    """Whether a file names a node that no server has served."""
+    """This is true if a file names a node that no server has served."""
     litter: dict[int, int] = field(default_factory=dict)
-    """By a client's number, how many objects it has littered at least."""
+    """For each client's number, this says how many objects it has littered at least."""
     absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
-    """The removed objects that replicas still list."""
+    """These objects are removed, and replicas still list them."""
     _has_seen_loss: bool = False
     _mistyped: list[int] = field(default_factory=list)
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
-        """Tell of each file that is there all the while.  ``settle``: first decide the updates that are half done."""
+        """Call ``on_file`` for each file that exists throughout.
+
+        With ``settle``, half-done updates are decided first.
+        """
         await self._require_no_load()
         on_unsettled = self.inventory.take_unsettled if settle else None
         census = Census(self.core, self.holders.quorums, self._say, on_unsettled, everything=settle)
@@ -70,13 +73,19 @@ class Survey:
         self.litter = census.litter.by_client()
 
     async def find_blocks(self, settle: bool = False) -> None:
-        """Note all roots and what is below them.  A node that is gone or senseless leads nowhere, as for readers."""
+        """Record all roots and what is below them.
+
+        A node that is gone or makes no sense leads nowhere, as it does for readers.
+        """
         await self.find_files(self._note, settle)
         await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
         await self._read_trees()
 
     async def hurt(self, most: int) -> list[int]:
-        """The files that lack something even now.  Old versions may have been collected since their roots were read."""
+        """Return the files that lack a block when they are read again.
+
+        Old versions may have been collected since their roots were first read.
+        """
         with Inventory(self.holders.quorums.n) as present:
             again = replace(self, inventory=present, progress=lambda *_: None)
             present.note_listed(self.inventory.hurt(-1))
@@ -96,7 +105,7 @@ class Survey:
                 self._say(f"{done} lists of blocks read")
 
     async def paths(self, objects: Sequence[int]) -> list[str]:
-        """A path of each file, fit for a terminal."""
+        """Return a path of each file, fit for a terminal."""
         if objects:
             await self._walk()
         return [self.inventory.path(obj) for obj in objects]
@@ -116,10 +125,10 @@ class Survey:
             raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
 
     async def _settle(self, servers: Sequence[int]) -> None:
-        """A killed client's commit can escape one quorum and be completed by another days later.
+        """Decide all half-done updates (protocol.md, "Settled objects").
 
-        After this it has either happened or never will (protocol.md, "Settled objects").  Each object is looked
-        at twice, and lists that agree are as good as the first look.
+        Otherwise a killed client's commit could escape one quorum and be completed by another days later.  Each object
+        is looked at twice, and lists that agree are as good as the first look.
         """
         self.inventory.take_unsettled(TOPOLOGY)
         self.inventory.note_listed([TOPOLOGY])
@@ -127,7 +136,10 @@ class Survey:
             await self._bring_to_rest(table, servers)
 
     async def _bring_to_rest(self, table: str, servers: Sequence[int]) -> None:
-        """Not only files: a commit may be part of a group, which a repair of a directory hides on its files."""
+        """Settle the objects of a table.
+
+        Directories count too: a commit may be part of a group, and a repair of the directory hides that on its files.
+        """
         quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
         for page in self.inventory.ids(table, TOGETHER):
             shown = await histories_of(self.core, quorums, servers, page)
@@ -188,7 +200,10 @@ class Survey:
             on_file(obj, attributes, reply.result)
 
     async def _ask_again(self, obj: int, call: Call) -> Reply | None:
-        """None for what is no file although its id says so.  Any client can make such an object."""
+        """Repeat a query by itself.
+
+        Return None for an object that is no file although its id says so, which any client can make.
+        """
         try:
             (answer,) = await self.core.query(call)
         except WrongType:

@@ -1,4 +1,4 @@
-"""Locks and the file layer: what is refreshed, committed and discarded (docs/internals/locks.md)."""
+"""This module refreshes, commits and discards a mount's files when its claims change (docs/internals/locks.md)."""
 
 import contextlib
 import logging
@@ -30,7 +30,7 @@ from qunfs.vfs.roots import root_ctime
 log = logging.getLogger(__name__)
 
 RETURN_S: Final = 2.0
-"""How long an ending front end tries to give its claims back; others can wait them out."""
+"""A front end that ends tries for so long to give its claims back.  Others can revoke what is left."""
 
 
 class _HasLocker(Protocol):
@@ -42,17 +42,17 @@ T = TypeVar("T", bound=_HasLocker)
 
 
 class Pages(Protocol):
-    """A kernel's pages of replicated files."""
+    """A mount implements this for the kernel's pages of replicated files."""
 
     async def refresh(self, file: OpenFile) -> None:
-        """Have it forget all that it has of a file."""
+        """Have the kernel forget all that it has of a file."""
 
     async def write_back(self, file: OpenFile) -> None:
-        """Have it send what programs have written to mappings."""
+        """Have the kernel send what programs have written to mappings."""
 
 
 class FileLocks:
-    """Of one mount, which uses :attr:`service` for everything."""
+    """This connects one mount's locker to its files.  The mount uses :attr:`service` for everything."""
 
     _layer: FileLayer
     _files: Files
@@ -71,7 +71,10 @@ class FileLocks:
         pages: Pages,
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> None:
-        """Before the first lock.  ``expire_names`` ends the caching of all names but those under a lease."""
+        """Connect the files, before the first lock.
+
+        ``expire_names`` ends the caching of all names but those under a lease.
+        """
         self._layer, self._files, self._pages, self._expire_names = layer, files, pages, expire_names
         layer.locker = self.locker
 
@@ -90,11 +93,14 @@ class FileLocks:
                 raise LockLost
 
     def has_nothing_to_tell(self, file: OpenFile) -> bool:
-        """Whether an unlock has neither writes to commit nor a loss to report."""
+        """Return whether an unlock has neither writes to commit nor a loss to report."""
         return not file.dirty and self._files.errors.unheard(file.object) is None
 
     def _ends_writing(self, gap: Lock) -> bool:
-        """A reader neither waits for the commit of another's writes nor gets its error."""
+        """Return whether the owner has a write lock.
+
+        A reader neither waits for the commit of another's writes nor gets its error.
+        """
         return any(lock.owner == gap.owner and lock.exclusive for lock in self.locker.held(gap.obj))
 
     # --- for the locker -----------------------------------------------------------------------------------------------
@@ -173,7 +179,7 @@ class FileLocks:
                     with self._files.using(file.object):
                         await self._commit(file)
             except (StatusError, OSError, QunfsError) as error:
-                if file.object == obj or isinstance(error, OperationGivenUp):  # of others, their writers hear
+                if file.object == obj or isinstance(error, OperationGivenUp):  # Other writers hear by themselves.
                     raise
 
     async def _commit(self, file: OpenFile) -> None:
@@ -184,11 +190,14 @@ class FileLocks:
         await self._layer.commit(file)
 
     async def discard(self, obj: int, users: Collection[int]) -> None:
-        """Local contents stay: they are in the folder already, where no other holder writes."""
+        """Drop the uncommitted writes under a lost claim.
+
+        Local contents stay, because no other holder writes to that folder.
+        """
         for file in self._files.all():
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
-                    await self._pages.write_back(file)  # which ends the pages of all who have used the claim
+                    await self._pages.write_back(file)  # The fence refuses the pages of those who used the claim.
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
@@ -199,7 +208,7 @@ class FileLocks:
                     await self._pages.refresh(file)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
-        """The locked file, last, and those that its users have written or may have mapped."""
+        """Return the files that the users have written or may have mapped, and then the locked file."""
         files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
         written = [file for file in files if file.object != obj and _may_have_written(file, users)]
         return written + [file for file in files if file.object == obj]
@@ -215,7 +224,7 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
 
 
 def place_of(store: ContentStore) -> bytes:
-    """What the runs of a locker have in common.  A copy of the folder elsewhere is another place."""
+    """Return the id that all runs of a mount's locker have in common.  A copy of the folder elsewhere gets another."""
     where = os.fsencode(f"{socket.gethostname()} {store.folder.absolute()}")
     return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
 
@@ -223,14 +232,14 @@ def place_of(store: ContentStore) -> bytes:
 def locking(
     service: MetadataService, client: int, store: ContentStore, label: str
 ) -> contextlib.AbstractAsyncContextManager[FileLocks]:
-    """Locks within the block; all claims are given back at its end."""
+    """Run a mount's locker within the block, and give all its claims back at the end."""
     label = f"{socket.gethostname()}:{os.getpid()} {label}"
     return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks))
 
 
 @contextlib.asynccontextmanager
 async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
-    """What ``make`` makes of a nursery for its locker's tasks.  That is closed at the end, with ``keep``."""
+    """Run the locker that ``make`` builds on a nursery for its tasks.  At the end it is closed with ``keep``."""
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
         tasks = await nursery.start(_shielded_nursery)
@@ -248,7 +257,7 @@ async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = Fals
 
 
 async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    """Its tasks outlast the front end's cancellation, after which they have claims to give back."""
+    """Provide a nursery whose tasks outlast the front end's cancellation, so that they can give claims back."""
     async with trio.open_nursery() as nursery:
         nursery.cancel_scope.shield = True
         task_status.started(nursery)
@@ -256,7 +265,7 @@ async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
 
 
 class _Signal:
-    """Most are set before anybody waits."""
+    """A signal makes its event only when somebody waits, since most are set before that."""
 
     __slots__ = ("_event", "_is_set")
 
@@ -281,7 +290,7 @@ class _Signal:
 
 
 class TrioRuntime:
-    """The locker's runtime."""
+    """This gives a locker trio's clock and tasks."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery

@@ -41,7 +41,10 @@ assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
 _NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster")
 _FOR_THE_TABLE: Final = 0.8
-"""Of the time: no further round begins that would end later.  The paper's benchmarks get what is left."""
+"""The table gets this share of the time, and no round begins that would end later.
+
+The paper's benchmarks get the rest.
+"""
 
 
 def compare(

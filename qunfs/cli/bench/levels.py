@@ -46,7 +46,7 @@ def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: st
 
 
 def fault_columns(records: Sequence[Figures]) -> list[Column]:
-    """None unless faults were asked for."""
+    """Return the columns that tell what faults did.  There are none unless faults were asked for."""
 
     def wait(name: str) -> Column:
         def cell(one: Figures) -> str:

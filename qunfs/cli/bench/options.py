@@ -33,7 +33,7 @@ class Numbers(tuple[int, ...]):
 
 
 def numbers(text: str, least: int, most: int) -> Numbers:
-    """What a text says.  Raises typer.BadParameter."""
+    """Parse a list of numbers.  Raises typer.BadParameter."""
     found: set[int] = set()
     for part in text.split(","):
         first, dash, last = part.strip().partition("-")

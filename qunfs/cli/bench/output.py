@@ -26,11 +26,11 @@ class View:
         self._status.show(text)
 
     def of(self, b: int) -> Callable[[str], None]:
-        """The same for steps at a level of faults."""
+        """Return a function like :meth:`step` for the steps at a level of faults."""
         return lambda text: self.step(f"b={b}: {text}")
 
     def progress(self, text: str) -> None:
-        """How far it is: only for a terminal, where the line is written over."""
+        """Show how far a step is, but only on a terminal, where the line is written over."""
         if self._status.interactive:
             self._status.show(text)
 
@@ -40,7 +40,7 @@ class View:
         say(text)
 
     def clear(self) -> None:
-        """Nothing goes on any more."""
+        """Remove the line of progress."""
         self._status.clear()
 
     def __enter__(self) -> "View":

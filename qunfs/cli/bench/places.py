@@ -52,7 +52,7 @@ RivalOption = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Clusters:
-    """One for each combination of the first three, or else the one that exists."""
+    """There is a cluster for each combination of the first three fields, or else only the existing one."""
 
     durabilities: Sequence[Durability] | None
     contents: Sequence[Contents] | None
@@ -70,7 +70,7 @@ class Clusters:
             raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
 
     def systems(self, b: int, view: View) -> "list[contextlib.AbstractContextManager[System]]":
-        """Those of a level of faults, yet to be entered."""
+        """Return the clusters of a level of faults, as context managers that are yet to be entered."""
         from qunfs.bench.harness.existing import existing_system
         from qunfs.bench.system import temporary_replicas
 
@@ -94,7 +94,7 @@ class Clusters:
 def mounts(
     clusters: Clusters, b: int, variants: Mapping[str, str], view: View, *, with_waits: bool = False
 ) -> "Iterator[list[Place]]":
-    """Each cluster with each variant's options, for the block.  Raises LocalError."""
+    """Mount each cluster with each variant's options within the block.  Raises LocalError."""
     from qunfs.bench.harness.places import mounts_of
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.levels.faults import Faults
@@ -129,7 +129,7 @@ def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
 
 @contextlib.contextmanager
 def rivals(directories: Mapping[str, Path]) -> "Iterator[list[Place]]":
-    """A scratch directory in each, for the block.  Raises LocalError."""
+    """Make a scratch directory in each rival's directory for the block.  Raises LocalError."""
     from qunfs.bench.harness.places import rival
 
     with contextlib.ExitStack() as stack:
@@ -137,7 +137,7 @@ def rivals(directories: Mapping[str, Path]) -> "Iterator[list[Place]]":
 
 
 def share_columns(records: Sequence[Figures]) -> list[Column]:
-    """One for each rival, and for each thing in which clusters differ; then what faults did."""
+    """Return a column for each rival and for each way in which clusters differ, and then those for faults."""
     titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _LIKES
     return [
         (title, field(f"share_of_{name}", digits=2))

@@ -74,7 +74,7 @@ def _tried(path: Path) -> dict[str, Any]:
 
 
 def print_levels(documents: Sequence[Figures]) -> None:
-    """The top of the page."""
+    """Print the top of the page, which compares the levels of faults."""
     from rich.box import SIMPLE_HEAD
     from rich.table import Table
     from rich.text import Text

@@ -92,7 +92,7 @@ def scale(
 def _measure(
     what: What, size: int, b: int, count: int, timing: Any, durability: Durability, place: PlaceOption, view: View
 ) -> dict[str, Any]:
-    """One size, on a cluster of its own: what was there before must not count."""
+    """Measure one size on a cluster of its own, so that earlier sizes do not count."""
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.scale import scale as workload
