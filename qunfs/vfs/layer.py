@@ -278,8 +278,8 @@ class FileLayer:
     ) -> int:
         """Change contents, for a FUSE write and an NFS WRITE alike.  The replicas hear of it at the next commit.
 
-        ``before`` is called when nothing can come between it and the write any more.  ``appends`` overrides the handle's
-        flag.  With ``halved`` the rest of the same append may follow.  With ``mapped`` the data are mapped pages.
+        ``before`` is called when nothing can come between it and the write any more.  ``appends`` overrides the open's
+        flag.  With ``halved`` the rest of the same append may follow.  ``mapped`` marks pages of a mapping.
         """
         discards = handle.file.discards
         if handle.file.refusals:
