@@ -14,17 +14,17 @@ import pyfuse3
 
 from qunfs.compat.old_kernel_sizes import KernelSizes
 from qunfs.compat.old_mapped import is_write_back
-from qunfs.fuse_client import kernel_caches
+from qunfs.fuse_client import page_cache
 from qunfs.fuse_client.binding.handlers import errno_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import local, roots
+from qunfs.vfs import local, open_file, roots
 from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.open_file import Handle, LocalState, OpenFile
+from qunfs.vfs.open_file import LocalState, OpenFile
 from qunfs.vfs.replication import Replication
 
 Void = Callable[[int], None]
@@ -34,16 +34,47 @@ YIELD_EVERY: Final = 128
 _WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
 
 
-class KernelCaches(kernel_caches.KernelCaches):
+class Handle(open_file.Handle):
+    """A handle that also has what the kernel's side now keeps to itself."""
+
+    def __init__(
+        self,
+        file: OpenFile,
+        credentials: Credentials,
+        keeps_atime: bool = False,
+        thread: int = 0,
+        appends: bool = False,
+        can_map: bool = False,
+        writes: bool = True,
+        keeps_pages: bool = True,
+        rebases: int = 0,
+        **others: Any,
+    ) -> None:
+        super().__init__(
+            file, credentials, keeps_atime=keeps_atime, appends=appends, can_map=can_map, writes=writes, **others
+        )
+        self.thread, self.keeps_pages, self.rebases = thread, keeps_pages, rebases
+
+
+class KernelCaches(page_cache.KernelCaches):
     """With the sizes as they were kept then."""
 
     def __init__(self, void: Void) -> None:
         super().__init__(void)
         self.sizes = KernelSizes()
 
-    def answered(self, obj: int, size: int, /) -> bool:
+    def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
         self.sizes.answered(obj, size)
-        return super().answered(obj, size)
+        return super().answered(obj, size, find)
+
+    def old_handle(self, handle: open_file.Handle) -> Handle:
+        members = {each.name: getattr(handle, each.name) for each in fields(handle)}
+        return Handle(**members, keeps_pages=self.keeps_pages(handle), rebases=self._rebases.pop(handle, 0))
+
+    def released(self, handle: open_file.Handle, /) -> None:
+        if isinstance(handle, Handle):
+            self._rebases[handle] = handle.rebases
+        super().released(handle)
 
     def truncated(self, obj: int, size: int, /) -> None:
         self.sizes.certain(obj, size)
@@ -94,13 +125,13 @@ class FileIO:
     ) -> None:
         before = _caches_of(files)
         files.kernel = self._kernel = KernelCaches(void)
-        self._kernel.sizes, self._kernel._longer = before.sizes, before._longer
+        self._kernel.sizes, self._kernel.longer = before.sizes, before.longer
         self._layer = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
         inner: Any = self._layer._contents
         self._contents = inner
         self._local: local.LocalContents = getattr(inner, "_local", inner)
 
-    open = _of_layer(FileLayer.open)
+    _open = _of_layer(FileLayer.open)
     know = _of_layer(FileLayer.know)
     fetch_and_read = _of_layer(FileLayer.read)
     resize = truncate = _of_layer(FileLayer.truncate)  # today's AttributeWriter calls the second
@@ -122,8 +153,11 @@ class FileIO:
         with _old_errors():
             await self._layer.commit(file, durable=True)
 
+    async def open(self, *args: Any, **kwargs: Any) -> Handle:
+        return self._kernel.old_handle(await self._open(*args, **kwargs))
+
     def opened_new(self, attributes: fattr3, credentials: Credentials, flags: int = 0) -> Handle:
-        return self._layer.opened_new(attributes, credentials, flags)
+        return self._kernel.old_handle(self._layer.opened_new(attributes, credentials, flags))
 
     def abandon(self, handle: Handle) -> None:
         self._layer.abandon(handle)
@@ -194,9 +228,7 @@ class Roots(roots.Roots):
         self._kernel = KernelCaches(void)
 
     def has_good_pages(self, file: OpenFile) -> bool:
-        handle = Handle(file, file.opener)
-        self._kernel.opened(handle)
-        return handle.keeps_pages
+        return self._kernel.keeps_pages(Handle(file, file.opener))
 
     def trust_pages(self, handle: Handle) -> None:
         self._kernel.released(handle)
@@ -235,7 +267,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         "drop_descriptor": lambda file: file.local.close(),
     },
     Files: {
-        "longer": property(lambda files: _caches_of(files)._longer),
+        "longer": property(lambda files: _caches_of(files).longer),
         "kernel_sizes": property(lambda files: _caches_of(files).sizes),
     },
 }

@@ -239,7 +239,7 @@ RENAMED: Final = {
     "qunfs.fuse_client.errors.check": "qunfs.vfs.errors.check",
     "qunfs.fuse_client.file_io.FileIO": "qunfs.compat.old_io.FileIO",
     "qunfs.fuse_client.files.Files": "qunfs.compat.old_io.Files",
-    "qunfs.fuse_client.files.Handle": "qunfs.vfs.open_file.Handle",
+    "qunfs.fuse_client.files.Handle": "qunfs.compat.old_io.Handle",
     "qunfs.fuse_client.files.OpenFile": "qunfs.compat.old_io.OpenFile",
     "qunfs.fuse_client.mapped.leaves_time": "qunfs.compat.old_io.leaves_time",
     "qunfs.fuse_client.replicated_io.ReplicatedIO": "qunfs.compat.old_io.ReplicatedIO",

@@ -7,10 +7,8 @@ from typing import Final
 from qunfs.fuse_client.binding.handlers import Answer
 from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.binding.requests import Allocate, Copy, Flush, Read, Seek, Write
-from qunfs.fuse_client.direct_writes import DirectWrites
-from qunfs.fuse_client.kernel_caches import KernelCaches
-from qunfs.fuse_client.kernel_pages import KernelPages, is_direct
 from qunfs.fuse_client.locks import MountLocks
+from qunfs.fuse_client.page_cache import KernelPages
 from qunfs.fuse_client.set_id import SET_ID, SetIdBits
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
@@ -28,29 +26,37 @@ class Descriptors:
         numbers: Iterator[int],
         layer: FileLayer,
         ranges: Ranges,
-        kernel: KernelCaches,
         pages: KernelPages,
         set_id: SetIdBits,
         *,
         has_roots: bool,
     ) -> None:
         self._handles, self._numbers, self._has_roots = handles, numbers, has_roots
-        self._layer, self._kernel, self._pages, self._set_id = layer, kernel, pages, set_id
-        self._ranges = ranges
+        self._layer, self._ranges, self._pages, self._set_id = layer, ranges, pages, set_id
         self._openers: dict[int, int] = {}
         """The threads that have opened the handles that can map.  Most likely they wait for a mapping's pages."""
-        self._direct_writes = DirectWrites(pages.drop_for)
+        self.direct: Final[set[int]] = set()
+        """The numbers of the handles whose writes bypass the kernel's pages."""
         self.writers: Final[dict[OpenFile, set[int]]] = {}
         """The numbers of the handles for writing of which no descriptor has been closed yet."""
 
     def register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> int:
-        """Give a new handle the number by which the kernel will refer to it."""
+        """Give a new handle the number by which the kernel will refer to it.
+
+        A handle that only appends to replicated contents bypasses the pages, where an append would lie at a place at
+        which it may not stay.  So does one that only fills a new local file, since that saves requests.  The kernel
+        would refuse to map such a handle, and sends no fsync after its writes.
+        """
         number = next(self._numbers)
+        self._handles[number] = handle
         if handle.can_map:
             self._openers[number] = thread
-        self._handles[number] = handle
-        fills = is_new and not self._has_roots and flags & os.O_ACCMODE == os.O_WRONLY
-        handle.is_direct = (fills or is_direct(handle)) and not flags & os.O_DSYNC  # see _synced
+        elif handle.writes and not flags & os.O_DSYNC:
+            if is_new and not self._has_roots:
+                self.direct.add(number)
+                self._pages.unpaged.add(handle.file)
+            elif handle.appends and handle.file.replicated is not None:
+                self.direct.add(number)
         if handle.writes:
             self.writers.setdefault(handle.file, set()).add(number)
         return number
@@ -65,7 +71,7 @@ class Descriptors:
         handle = self._handles[request.fh]
         if handle.file.replicated is not None:
             return self._pages.read(handle, request.offset, request.size, request.thread)
-        handle.file.is_paged = True
+        self._pages.unpaged.discard(handle.file)
         return self._layer.read(handle, request.offset, request.size)
 
     def write(self, request: Write) -> Answer[int]:
@@ -85,29 +91,21 @@ class Descriptors:
         return await self._write(handle, request)
 
     def _write(self, handle: Handle, request: Write) -> Answer[int]:
-        offset, data, flags, mapped = request.offset, request.data, request.flags, request.mapped
-        if handle.file.replicated is None:
-            appends = self._kernel.is_append(handle.file, offset, flags)
-            if mapped:
-                data = self._direct_writes.brought_up_to_date(handle.file, offset, data)
-            writing = self._layer.write(handle, offset, data, appends=appends)
-            if handle.is_direct and not mapped:
-                writing = self._direct_writes.outdating(handle, offset, b"" if appends else data, writing)
-            else:
-                handle.file.is_paged = True
-        else:
-            writing = self._pages.write(handle, offset, data, flags, request.thread, mapped=mapped)
-        return self._synced(handle, writing) if handle.is_direct and flags & os.O_DSYNC else writing
+        direct = request.fh in self.direct
+        write = self._pages.write_local if handle.file.replicated is None else self._pages.write
+        writing = write(handle, request, direct)
+        return self._synced(handle, writing) if direct and request.flags & os.O_DSYNC else writing
 
     async def _synced(self, handle: Handle, writing: Answer[int]) -> int:
         """Serve RWF_DSYNC or RWF_SYNC.  The kernel sends an fsync itself only after a write through its pages."""
         written = await writing
-        handle.file.note_append(False)
+        self._pages.end_append(handle.file)
         await self._layer.fsync(handle)
         return written
 
     async def allocate(self, request: Allocate) -> None:
         handle = self._handles[request.fh]
+        self._pages.end_append(handle.file)
         await self._set_id.before_change(handle, request)
         await self._ranges.allocate(handle, request.mode, request.offset, request.length)
 
@@ -136,12 +134,15 @@ class Descriptors:
         return self._layer.flush(handle)
 
     def fsync(self, fh: int) -> Answer[None]:
-        self._handles[fh].file.note_append(False)  # the kernel keeps an fsync apart from writes
+        self._pages.end_append(self._handles[fh].file)
         return self._layer.fsync(self._handles[fh])
 
     def release(self, fh: int, locks: MountLocks | None) -> Answer[None]:
         handle = self._handles.pop(fh)
         self._openers.pop(fh, None)
+        if fh in self.direct:
+            self.direct.remove(fh)
+            self._pages.unpaged.discard(handle.file)
         self._stop_writing(handle, fh)
         if locks is not None and handle.file.object in locks.owners:
             locks.release(handle.file.object, fh)

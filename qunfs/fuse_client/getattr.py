@@ -52,7 +52,8 @@ class AttributeReader:
         ``asked``: when the attributes were asked for; ``bound``: when the name was, if not at the same time.
         """
         seen = self._files.with_true_use(self._files.seen_here(attributes))
-        attr_timeout = self._cache.left(asked) if self._files.kernel.answered(seen.fileid, seen.size) else 0.0
+        may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
+        attr_timeout = self._cache.left(asked) if may_keep else 0.0
         bound = asked if bound is None else bound
         entry_timeout = bound + self._entry_timeout - self._cache.now() if bound >= self.places.outdated else 0.0
         return entry_attributes(seen, attr_timeout, entry_timeout if entry_timeout > 0.0 else 0.0)

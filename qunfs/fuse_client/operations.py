@@ -8,7 +8,7 @@ The handlers pass the work on:
 * ``getattr``, ``setattr``, ``xattrs``: attributes
 * ``readdir``: listings
 * ``locks``: record locks and flocks
-* ``descriptors``, ``qunfs.vfs.layer``: open files and their contents
+* ``descriptors``, ``page_cache``, ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``checked`` declares what the
@@ -50,12 +50,11 @@ from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.descriptors import Descriptors
 from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.kernel_caches import KernelCaches
-from qunfs.fuse_client.kernel_pages import KernelPages
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
+from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
 from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.set_id import SetIdBits
@@ -136,7 +135,6 @@ class QunfsOperations(Handlers):
             self._numbers,
             self._layer,
             Ranges(self._layer, files),
-            kernel,
             self._pages,
             set_id,
             has_roots=replication is not None,
@@ -236,10 +234,11 @@ class QunfsOperations(Handlers):
         fh: int | None,
         ctx: pyfuse3.RequestContext,
     ) -> pyfuse3.EntryAttributes:
+        if (file := self._files.find(inode)) is not None:
+            self._pages.end_append(file)
         if fields.update_size and fh is None:
             truncate = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
             return await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
-        file = self._files.find(inode)
         if fields.update_mtime and not fields.update_size and file is not None:
             await self._pages.write_back(file)  # or pages that have changed before would move the time when they come
         defers = self._gathering.joins_changes and not fields.update_size and file in self._descriptors.writers
@@ -363,7 +362,9 @@ class QunfsOperations(Handlers):
             made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner)
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         number = self._descriptors.register(handle, ctx.pid, flags, is_new=True)
-        return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct), self._attributes.entry(made, asked)
+        return pyfuse3.FileInfo(fh=number, direct_io=number in self._descriptors.direct), self._attributes.entry(
+            made, asked
+        )
 
     async def _open_instead(
         self, parent_inode: int, name: bytes, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
@@ -396,11 +397,13 @@ class QunfsOperations(Handlers):
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:  # which needs no size, and mostly truncates next
                 await self._pages.raise_size(handle.file)
         except BaseException:
+            self._kernel.abandoned(handle)
             self._layer.abandon(handle)
             raise
         handle.credentials = caller_of(ctx, credentials)
         number = self._descriptors.register(handle, ctx.pid, flags)
-        return pyfuse3.FileInfo(fh=number, direct_io=handle.is_direct, keep_cache=handle.keeps_pages)
+        is_direct = number in self._descriptors.direct
+        return pyfuse3.FileInfo(fh=number, direct_io=is_direct, keep_cache=self._kernel.keeps_pages(handle))
 
     @handler
     def on_read(self, request: Read) -> Answer[bytes]:

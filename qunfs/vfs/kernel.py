@@ -1,12 +1,10 @@
 """The hook for a front end whose kernel caches sizes, attributes and pages.  The NFS server has none."""
 
-from contextlib import AbstractContextManager, nullcontext
-from typing import ClassVar, Final
+from collections.abc import Callable
+from typing import ClassVar
 
 from qunfs.blocks.draft import Version
 from qunfs.vfs.open_file import Handle, OpenFile
-
-_UNWATCHED: Final = nullcontext()
 
 
 class Kernel:
@@ -15,13 +13,9 @@ class Kernel:
     orders_writes: ClassVar[bool] = False
     """Whether the kernel keeps a file's writes apart from its truncations."""
 
-    def waiting(self, _handle: Handle, /) -> AbstractContextManager[None]:
-        """Return a context for a read, write or flush that may wait for servers."""
-        return _UNWATCHED
-
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
-    def answered(self, _obj: int, _size: int, /) -> bool:
+    def answered(self, _obj: int, _size: int, _find: Callable[[int], OpenFile | None], /) -> bool:
         """The kernel is given a file's attributes.  Return whether it may keep them."""
         return True
 

@@ -139,8 +139,6 @@ class FileLayer:
             handle = self._handle(file, credentials, flags)
             handle.keeps_atime = bool(flags & os.O_NOATIME)
             self._kernel.opened(handle)
-            if refusal is not None:
-                handle.keeps_pages = False
         except BaseException:
             self._files.unpin(file)
             raise
@@ -262,8 +260,7 @@ class FileLayer:
         """Wait while the locks of a handle's user are in doubt.  Raises LockLost."""
         uid, obj = handle.credentials.uid, handle.file.object
         if self.locker is not None and not self.locker.admits(uid, obj):
-            with self._kernel.waiting(handle):
-                await self.locker.admit(uid, obj)
+            await self.locker.admit(uid, obj)
 
     async def write(
         self,
@@ -292,26 +289,25 @@ class FileLayer:
         is_here = self._files.is_here(file.known)
         if self._writes_never_wait and before is None and is_here:
             return self._contents.write(handle, offset, data, appends)
-        with self._kernel.waiting(handle):
-            if not is_here and (file.local.appended_from is not None or not file.dirty):
-                await self._contents.take_over_if_empty(file, handle.credentials)
-            await self._contents.prepare_write(file, len(data))
-            async with file.lock:  # apart from truncations and commits
-                if mapped and file.discards != discards:  # these pages are older than that
-                    raise LockLost
-                if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
-                    self.locker.admits(handle.credentials.uid, file.object)
-                    if file.replicated is not None:
-                        self.locker.wrote(handle.credentials.uid, file.object)
-                if before is not None:
-                    before()
-                written = self._contents.write(handle, offset, data, appends) if data else 0
+        if not is_here and (file.local.appended_from is not None or not file.dirty):
+            await self._contents.take_over_if_empty(file, handle.credentials)
+        await self._contents.prepare_write(file, len(data))
+        async with file.lock:  # apart from truncations and commits
+            if mapped and file.discards != discards:  # these pages are older than that
+                raise LockLost
+            if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
+                self.locker.admits(handle.credentials.uid, file.object)
                 if file.replicated is not None:
-                    if mapped:
-                        self._mapped.add(file)
-                    elif halved or file.replicated.halved is not None:
-                        file.note_append(halved)
-                return written
+                    self.locker.wrote(handle.credentials.uid, file.object)
+            if before is not None:
+                before()
+            written = self._contents.write(handle, offset, data, appends) if data else 0
+            if file.replicated is not None:
+                if mapped:
+                    self._mapped.add(file)
+                elif halved or file.replicated.halved is not None:
+                    file.note_append(halved)
+            return written
 
     async def extend(self, handle: Handle, size: int) -> None:
         """Make a file at least so long.  A truncation would cut it if another mount has just made it longer."""
@@ -372,15 +368,14 @@ class FileLayer:
             return  # A reader neither waits for the commit of another's writes nor gets its error.
         has_queued = gathering.holds_up_close(file.object)
         if has_queued or file.dirty:
-            with self._kernel.waiting(handle):
-                try:
-                    with gathering.deferring(file.object) if has_queued else nullcontext():
-                        await self.commit(file)
-                except FAILURES as error:  # The release may come after the shell's next command.
-                    await self.notes.leave(file.object, file.writer, error)
-                    raise self._heard_with(handle, error) from None
-                if gathering.holds_up_close(file.object):  # A chmod may have taken the size along meanwhile.
-                    await gathering.flush()
+            try:
+                with gathering.deferring(file.object) if has_queued else nullcontext():
+                    await self.commit(file)
+            except FAILURES as error:  # The release may come after the shell's next command.
+                await self.notes.leave(file.object, file.writer, error)
+                raise self._heard_with(handle, error) from None
+            if gathering.holds_up_close(file.object):  # A chmod may have taken the size along meanwhile.
+                await gathering.flush()
         if handle.writes:
             refused, handle.refused = handle.refused, gathering.refused
             if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:

@@ -146,8 +146,6 @@ class OpenFile:
     """Only ``qunfs.compat`` uses it."""
     can_be_mapped: bool = False
     """Whether it has had a handle by which a mapping can write."""
-    is_paged: bool = field(default=False, kw_only=True)
-    """Whether a kernel may have got pages of it since they were last dropped."""
     synced: int = 0
     """The number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
@@ -281,6 +279,16 @@ class OpenFile:
                 state.halved.set()
             state.halved = trio.Event() if halved else None
 
+    def expect_return(self, has_returned: Callable[[], bool]) -> None:
+        """Take what tells whether the program's write of the next part of an append is over."""
+        if self.replicated is not None:
+            self.replicated.has_returned = has_returned
+
+    def note_misplaced(self) -> None:
+        """The kernel has bytes of it at a place where they do not stay."""
+        if self.replicated is not None:
+            self.replicated.rebases += 1
+
     def awaited_part(self) -> trio.Event | None:
         """Return what the next part of an append is going to set, if one may still come."""
         state = self.replicated
@@ -339,20 +347,12 @@ class Handle:
     credentials: Credentials
     keeps_atime: bool = False
     """Whether it was opened with O_NOATIME."""
-    thread: int = 0
-    """Who opened it, and most likely waits for the pages of a mapping: their requests name nobody."""
     appends: bool = False
     """Whether it was opened with O_APPEND."""
     can_map: bool = False
     """Whether it was opened for reading and writing, as a mapping that writes needs it."""
     writes: bool = True
     """Whether it was opened for writing."""
-    keeps_pages: bool = True
-    """Whether what the kernel has cached of the contents is still good."""
-    rebases: int = 0
-    """Those of the file when it was opened."""
-    is_direct: bool = False
-    """Whether its writes bypass the kernel's pages."""
     refused: int = 0
     """How many queued updates the replicas had refused when it was opened, or last closed."""
     seen: int = field(default=0, kw_only=True)

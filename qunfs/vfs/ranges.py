@@ -64,8 +64,7 @@ class Ranges:
         """Fetch the present root, since another mount may have filled what looks like a hole here."""
         try:
             if is_replicated(handle.file):
-                with self._files.kernel.waiting(handle):
-                    await self._layer.know(handle.file, handle.credentials)
+                await self._layer.know(handle.file, handle.credentials)
         except StatusError as error:
             if error.status not in GONE:
                 raise
@@ -80,8 +79,7 @@ class Ranges:
         elif file.draft is None or not _has_present_root(file):
             data = range(start, end)
         else:
-            with self._files.kernel.waiting(handle):
-                blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+            blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
             data = range(min(max(start, blocks.start * BLOCK_BYTES), end), min(blocks.stop * BLOCK_BYTES, end))
         await self._layer.admit(handle)  # finding a hole is reading its zeros
         return data
@@ -99,13 +97,11 @@ class Ranges:
         elif action:
             await self._write_zeros(handle, offset, end)
         elif end > file.size:
-            with self._files.kernel.waiting(handle):
-                await self._layer.require_space(file, min(length, end - file.size))
+            await self._layer.require_space(file, min(length, end - file.size))
         if not mode & Mode.KEEP_SIZE:
             await self._layer.extend(handle, end)
         if is_replicated(file):  # Only a commit makes holes of zeros, and shows others the size.
-            with self._files.kernel.waiting(handle):
-                await self._layer.commit(file)
+            await self._layer.commit(file)
 
     async def _write_zeros(self, handle: Handle, start: int, end: int) -> None:
         """Write zeros over all data in a range, and leave its holes alone."""

@@ -104,24 +104,23 @@ class ReplicatedContents(Contents):
 
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
         file = handle.file
-        with self._kernel.waiting(handle):
-            if is_replicated(file) and await is_behind(file, self._files):
+        if is_replicated(file) and await is_behind(file, self._files):
+            await self._catch_up(handle)
+        if not is_replicated(file):
+            return await self._local.read(handle, offset, size)
+        if root_ctime(file) is None:
+            raise StatusError(nfsstat3.NFS3ERR_STALE)
+        draft = self._roots.draft_of(file)
+        if draft.appended_from is not None and offset + size > draft.appended_from:
+            await self.commit(file)  # if they moved, a follower would miss bytes and repeat others
+            if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
                 await self._catch_up(handle)
-            if not is_replicated(file):
-                return await self._local.read(handle, offset, size)
-            if root_ctime(file) is None:
-                raise StatusError(nfsstat3.NFS3ERR_STALE)
-            draft = self._roots.draft_of(file)
-            if draft.appended_from is not None and offset + size > draft.appended_from:
-                await self.commit(file)  # if they moved, a follower would miss bytes and repeat others
-                if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
-                    await self._catch_up(handle)
-            self._ahead.reading(file.object, draft, offset, size)
-            try:
-                data = await self._read(handle, draft, offset, size)
-            except OSError as error:
-                name_contents(error, file)
-                raise
+        self._ahead.reading(file.object, draft, offset, size)
+        try:
+            data = await self._read(handle, draft, offset, size)
+        except OSError as error:
+            name_contents(error, file)
+            raise
         if not handle.keeps_atime:
             self._files.accessed(file.known)
         return data

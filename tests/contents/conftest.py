@@ -12,7 +12,7 @@ import trio
 
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Vault
-from qunfs.fuse_client.kernel_caches import KernelCaches
+from qunfs.fuse_client.page_cache import KernelCaches
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -73,8 +73,6 @@ class Mount:
         cache = AttributeCache(1.0)
         self.kernel = KernelCaches(lambda obj: None, shared=replication is not None) if has_kernel else None
         self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel)
-        if self.kernel:
-            self.kernel.files = self.files
         self.io = FileLayer(self.service, store, self.files, replication)
 
     async def create(self, name=b"f", mode=0o666):

@@ -90,7 +90,7 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
     obj = await one.create()
     await one.put(obj, b"bytes")
     await one.get(obj)
-    one.kernel.answered(obj, 5)
+    one.kernel.answered(obj, 5, one.files.find)
     one.kernel.grew(obj)
     parts = (
         one.files,
@@ -103,7 +103,7 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
     def tables():
         return {name for part in parts for name, it in vars(part).items() if isinstance(it, dict | set) and obj in it}
 
-    assert tables() >= {"_known", "_longer"} | ({"_sizes", "_paged"} if replicated else set())
+    assert tables() >= {"_known", "longer"} | ({"_sizes", "_paged"} if replicated else set())
     handle = await one.open(obj) if is_open else None
     one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
     if handle:

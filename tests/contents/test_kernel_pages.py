@@ -13,7 +13,8 @@ from qunfs.fuse_client import append_calls
 from qunfs.fuse_client.append_calls import FULL_BYTES
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
-from qunfs.fuse_client.kernel_pages import KernelPages
+from qunfs.fuse_client.binding.requests import Write
+from qunfs.fuse_client.page_cache import KernelPages
 from qunfs.vfs import commits, replicated
 from tests.contents.conftest import ALICE
 
@@ -31,6 +32,10 @@ def told(monkeypatch):
     return calls
 
 
+def append_of(offset, data, thread=1):
+    return Write(1, thread, 0, 0, offset, data, APPEND, False)
+
+
 async def reader_of(one):
     obj = await one.create()
     await one.put(obj, b"old")
@@ -45,9 +50,9 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
     one.files.learn(attributes, 0.0)
     for expected in ([drop_pages(obj), store(obj, 6, b"!"), drop_pages(obj)], []):
         told.clear()
-        news = one.kernel.size_of(obj).news
-        one.kernel.answered(obj, attributes.size)
-        assert (one.kernel.size_of(obj).news > news) == bool(expected)
+        news = one.kernel.size_of(obj).generation
+        one.kernel.answered(obj, attributes.size, one.files.find)
+        assert (one.kernel.size_of(obj).generation > news) == bool(expected)
         await pages.before_answer(entry_attributes(attributes, 1.0))
         assert told == expected
 
@@ -56,12 +61,11 @@ async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader
     one = mount()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
-    log.is_direct = True
     for offset, reads in enumerate([False, True, False], 3):
         told.clear()
         if reads:
             await pages.read(reader, 0, 4096)
-        await pages.write(log, offset, b"x", APPEND, 1, mapped=False)
+        await pages.write(log, append_of(offset, b"x"), True)
         assert told == [drop_pages(obj)] * reads
     await pages.raise_size(log.file)
     assert not told
@@ -82,7 +86,7 @@ async def shortened_under(mount, one):
     """A handle of thread 7, which has just got a lock.  The kernel still has the size from before."""
     obj, _, pages = await reader_of(one)
     handle = await one.open(obj)
-    one.kernel.answered(obj, 3)
+    one.kernel.answered(obj, 3, one.files.find)
     await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
     await one.io.know(handle.file, ALICE)
     await pages.refresh(handle.file)
@@ -92,7 +96,7 @@ async def shortened_under(mount, one):
 
 async def answer_getattr(one, pages, file, thread):
     """Whether the kernel may keep the attributes."""
-    may_keep = one.kernel.answered(file.object, file.size)
+    may_keep = one.kernel.answered(file.object, file.size, one.files.find)
     await pages.before_answer(entry_attributes(file.known, 1.0), thread)
     return may_keep
 
@@ -102,12 +106,12 @@ async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mou
     handle, pages = await shortened_under(mount, one)
     file, had = handle.file, one.kernel.size_of(handle.file.object)
     told.clear()
-    news = had.news
+    news = had.generation
     assert not await answer_getattr(one, pages, file, 7)
     await pages.write_back(file)
     await pages.refresh(file)
     one.kernel.invalidate(file.object)
-    assert (told, had.news) == ([], news)
+    assert (told, had.generation) == ([], news)
     await pages.read(handle, 0, 1, 7)
     await pages.write_back(file)
     assert told == [drop_pages(file.object)]
@@ -140,7 +144,7 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
         if number % 3 == 0:
             with open(os.devnull, "wb", buffering=0) as null:  # noqa: ASYNC230 - a write(2) of this thread returns
                 null.write(b".")
-        await pages.write(log, log.file.size, part, APPEND, threading.get_native_id(), mapped=False)
+        await pages.write(log, append_of(log.file.size, part, threading.get_native_id()), False)
         if cause == "reader" and number == 0:
             nursery.start_soon(one.io.read, reader, 0, 99)
         await trio.testing.wait_all_tasks_blocked()
@@ -150,18 +154,18 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
 
 @pytest.fixture
 def thread(monkeypatch):
-    """Of a program that waits in writev(2)."""
-    seen = SimpleNamespace(count=b"1", call=append_calls._WRITES[2] + b" 0x3")
+    """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
+    seen = SimpleNamespace(count=b"1", call=b"146 0x3")
     monkeypatch.setattr(append_calls, "_writes_of", lambda _: seen.count)
     monkeypatch.setattr(append_calls, "call_of", lambda _: seen.call)
+    monkeypatch.setattr(append_calls, "_appends", lambda _, descriptor: descriptor == 3)
     return seen
 
 
 async def appender_of(one):
     obj, _, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
-    log.is_direct = True
-    return log, lambda data: pages.write(log, log.file.size, data, APPEND, 1, mapped=False)
+    return log, lambda data: pages.write(log, append_of(log.file.size, data), True)
 
 
 @pytest.mark.parametrize("is_seen", [False, True])
@@ -224,11 +228,10 @@ async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mou
     one = mount()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
-    log.is_direct = True
-    await pages.write(log, 3, bytes(FULL_BYTES), APPEND, 1, mapped=False)
+    await pages.write(log, append_of(3, bytes(FULL_BYTES)), True)
     nursery.start_soon(pages.read, reader, 0, 4096)
     await trio.testing.wait_all_tasks_blocked()
-    await pages.write(log, log.file.size, bytes(FULL_BYTES), APPEND, 1, mapped=False)
+    await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True)
     assert (told, log.file.known.size) == ([], 3)
 
 
@@ -236,6 +239,65 @@ async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount,
     one, began = mount(), trio.current_time()
     obj, reader, pages = await reader_of(one)
     log = await one.open(obj, APPEND)
-    log.is_direct = True
-    await pages.write(log, 3, b"x" * 300, APPEND, 1, mapped=False)
+    await pages.write(log, append_of(3, b"x" * 300), True)
     assert (await pages.read(reader, 0, 303), trio.current_time()) == (b"old" + b"x" * 300, began)
+
+
+@pytest.mark.parametrize("call", [b"209 0x1", None], ids=["io_submit", "hidden"])
+async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_seen(autojump_clock, mount, thread, call):
+    one, thread.call, thread.count = mount(), call, b"1" if call else b""
+    log, append = await appender_of(one)
+    await append(bytes(FULL_BYTES))
+    await one.io._contents.commit(log.file, whole=False)
+    with pytest.raises(BlockingIOError):
+        await append(b"rest")
+
+
+async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mount, thread):
+    one, thread.count = mount(), b""
+    obj, _, pages = await reader_of(one)
+    logs = [await one.open(obj, APPEND) for _ in range(2)]
+
+    async def append(log):
+        assert await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True) == FULL_BYTES
+        await one.io._contents.commit(log.file, whole=False)
+
+    await append(logs[0])
+    await append(logs[1])
+    pages.end_append(logs[1].file)
+    await append(logs[1])
+    await trio.sleep(1)
+    await append(logs[1])
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
+    one, thread.count = mount(), b"1" * is_seen
+    monkeypatch.setattr(append_calls, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
+    _, append = await appender_of(one)
+    counts = [await append(bytes(FULL_BYTES)) for _ in range(4)]
+    assert [count == FULL_BYTES for count in counts] == [True, True, is_seen, True]
+
+
+@pytest.mark.parametrize("ended_by", ["a refusal", "a short count"])
+async def test_with_o_direct_the_kernels_second_try_is_refused_too(
+    autojump_clock, mount, monkeypatch, thread, ended_by
+):
+    one, thread.count = mount(), b""
+    monkeypatch.setattr(append_calls, "UNSEEN_BYTES_MAX", FULL_BYTES)
+    obj, _, pages = await reader_of(one)
+    log = await one.open(obj, os.O_RDWR | os.O_APPEND)
+
+    def append():
+        return pages.write(log, Write(1, 0, 0, 0, log.file.size, bytes(FULL_BYTES), APPEND | os.O_DIRECT, False), False)
+
+    await append()
+    if ended_by == "a short count":
+        assert await append() < FULL_BYTES
+    else:
+        await one.io._contents.commit(log.file, whole=False)
+        with pytest.raises(BlockingIOError):
+            await append()
+    with pytest.raises(BlockingIOError):
+        await append()
+    assert await append() == FULL_BYTES

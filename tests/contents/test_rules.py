@@ -109,12 +109,12 @@ async def test_the_kernel_keeps_only_pages_of_the_present_root(mount):
     one, two = mount(), mount()
     obj = await one.create()
     await one.put(obj, b"old")
-    assert (await one.open(obj)).keeps_pages
+    assert one.kernel.keeps_pages(await one.open(obj))
     await two.put(obj, b"new")
     first, second = await one.open(obj), await one.open(obj)
-    assert (first.keeps_pages, second.keeps_pages) == (False, False)
+    assert (one.kernel.keeps_pages(first), one.kernel.keeps_pages(second)) == (False, False)
     await one.io.release(first)
-    assert (await one.open(obj)).keeps_pages
+    assert one.kernel.keeps_pages(await one.open(obj))
 
 
 async def test_local_files_stay_local_until_they_are_truncated(mount):

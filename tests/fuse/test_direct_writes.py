@@ -7,9 +7,9 @@ import sys
 import threading
 from types import SimpleNamespace
 
-import trio
-
-from qunfs.fuse_client.direct_writes import DirectWrites
+from qunfs.fuse_client.binding.notifications import to_kernel
+from qunfs.fuse_client.binding.requests import Write
+from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
 from qunfs.vfs.open_file import OpenFile
 
 ROUNDS = 150
@@ -86,16 +86,22 @@ def test_a_mapping_and_the_writer_share_a_page(m):
     assert (m / "f").read_bytes() == b"w" * ROUNDS + bytes(mmap.PAGESIZE - ROUNDS - 1) + b"m"
 
 
-def test_pages_that_come_back_while_they_are_dropped_get_the_write():
-    file, other, came = OpenFile(1, is_paged=True), OpenFile(2), []
+async def test_pages_that_come_back_while_they_are_dropped_get_the_write(monkeypatch):
+    file, other, came = OpenFile(1), OpenFile(2), []
 
-    async def drop(_handle):
-        came.extend(writes.brought_up_to_date(*page, b"....") for page in [(file, 0), (file, 4), (file, 8), (other, 0)])
+    async def write(_handle, _offset, data, appends):
+        came.append(data)
+        return len(data)
 
-    async def write():
-        return 3
+    def request(of, offset, data, mapped):
+        return pages.write_local(SimpleNamespace(file=of), Write(1, 0, 0, 0, offset, data, 0, mapped), True)
 
-    writes = DirectWrites(drop)
-    assert trio.run(lambda: writes.outdating(SimpleNamespace(file=file), 3, b"abc", write())) == 3
-    assert came == [b"...a", b"bc..", b"....", b"...."]
-    assert writes.brought_up_to_date(file, 0, b"....") == b"...."
+    async def drop(*_notifications):
+        for page in [(file, 0), (file, 4), (file, 8), (other, 0)]:
+            await request(*page, b"....", True)
+
+    monkeypatch.setattr(to_kernel, "send", drop)
+    pages = KernelPages(KernelCaches(lambda _: None), None, SimpleNamespace(write=write))
+    assert await request(file, 3, b"abc", False) == 3
+    await request(file, 0, b"....", True)
+    assert came == [b"abc", b"...a", b"bc..", b"....", b"....", b"...."]

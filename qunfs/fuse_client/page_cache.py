@@ -1,0 +1,421 @@
+"""Keeps the kernel's pages and sizes in step with the files, so that no program reads zeros that are not there.
+
+The kernel fills a file's last page with zeros.  When an answer shows a greater size, it takes the size first and drops
+the page afterwards, and a reader in between gets the zeros.  So the mount makes it ignore such an answer for an open
+file, has it drop the pages, and only then raises the size, by storing the file's last byte.  That also serves an open,
+whose answer cannot carry the size that sendfile(2) and appends go by.
+
+Only an answer lowers the size, and the kernel ignores an answer if it has heard of the file since it asked.  It then
+shows zeros up to its old size.  So it is told nothing needlessly, and a short read that it may ignore is refused.
+
+The kernel drops pages only after the reads under way, and writes dirty ones first.  So no file's lock may be held then.
+"""
+
+import errno
+import mmap
+import os
+from collections import OrderedDict
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+
+import pyfuse3
+import trio
+
+from qunfs.base.recent import remember
+from qunfs.blocks.draft import Version
+from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
+from qunfs.fuse_client.binding.handlers import Answer
+from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
+from qunfs.fuse_client.binding.requests import Write
+from qunfs.nfs.types import nfsstat3
+from qunfs.vfs.cheap_lock import may_give_up
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.kernel import Kernel
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.roots import is_replicated, root_ctime
+
+
+@dataclass(slots=True)
+class Size:
+    """What the kernel has of a replicated file.  Its size is known only within bounds, since it may ignore answers."""
+
+    least: int
+    most: int
+    own: int = 0
+    """The kernel has had this size since before the write at hand.  It is ``least`` without what the mount raised."""
+    generation: int = 0
+    """This counts what the kernel hears of the file."""
+    drops: int = 0
+    """So many drops of the pages are under way.  The kernel may hear of them at any moment."""
+    given: int = 1
+    """This counts the answers that leave the kernel with attributes or pages."""
+    dropped: int = 0
+    """The kernel has been made to forget so many of those."""
+    is_read: bool = False
+    """Whether the kernel has read pages since an append last had them dropped."""
+    followers: int = 0
+    """So many reads wait for appends to be committed.  They keep the last page locked, so it shows no zeros."""
+    part: Part | None = None
+    """This is the last request of an append, if more of the same call may follow."""
+
+    @property
+    def is_uncached(self) -> bool:
+        """Whether the kernel has nothing to forget.  If it were told to all the same, it would ignore the next size."""
+        return self.dropped == self.given
+
+    def lower(self, size: int) -> None:
+        """Note that the kernel may take a smaller size."""
+        self.least, self.own = min(self.least, size), min(self.own, size)
+
+
+class KernelCaches(Kernel):
+    """Records what the kernel has of a mount's files.  The file layer calls it, and it never waits."""
+
+    orders_writes = True
+
+    def __init__(self, void: Callable[[int], None], *, shared: bool = False) -> None:
+        """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files."""
+        self._void, self._shared = void, shared
+        self._sizes: OrderedDict[int, Size] = OrderedDict()
+        self.longer: set[int] = set()
+        """These local files have grown, and the kernel has not had their attributes since."""
+        self.bypassing: list[tuple[int, int, bytes]] = []
+        """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
+        self._paged: OrderedDict[int, Version] = OrderedDict()
+        """The kernel has pages of only this version of each file."""
+        self._rebases: dict[Handle, int] = {}
+        """How often others had changed a handle's file when it was opened."""
+
+    # --- attributes and sizes -----------------------------------------------------------------------------------------
+
+    def size_of(self, obj: int) -> Size:
+        """Return the record of a replicated file."""
+        if obj not in self._sizes:
+            remember(self._sizes, obj, Size(0, 0))
+        return self._sizes[obj]
+
+    def lags(self, file: OpenFile) -> bool:
+        """Return whether an open file may be longer than the kernel knows."""
+        if file.replicated is None or self.size_of(file.object).least >= file.size:
+            return False
+        return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
+
+    def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
+        self.longer.discard(obj)
+        if self.bypassing and self.is_bypassed(obj):
+            self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
+        if not self._shared:
+            return True
+        had, file = self._sizes.get(obj), find(obj)
+        if had is None and (file is None or not file.handles or not size):
+            remember(self._sizes, obj, Size(size, size, size))
+            return True
+        had = self.size_of(obj)
+        self._sizes.move_to_end(obj)
+        had.lower(size)
+        had.most = max(had.most, size)
+        lags = size > had.least and file is not None and self.lags(file)
+        if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
+            return False  # Without attributes the kernel need not be disturbed while it takes the smaller size.
+        had.given += 1
+        if lags:
+            self.invalidate(obj)  # This makes the kernel ignore the answer.
+        return True
+
+    def is_bypassed(self, obj: int) -> bool:
+        """Return whether the kernel still has pages of a local file that lack a write."""
+        return any(other == obj for other, _, _ in self.bypassing)
+
+    def invalidate(self, obj: int, /) -> None:
+        if had := self._sizes.get(obj):
+            if had.is_uncached:
+                return
+            had.generation += 1
+        self._void(obj)
+
+    def grew(self, obj: int, /) -> None:
+        self.longer.add(obj)
+
+    def truncated(self, obj: int, size: int, /) -> None:
+        had = self.size_of(obj)
+        had.least = had.most = had.own = size
+
+    def forget(self, obj: int, /) -> None:
+        self._sizes.pop(obj, None)
+        self.longer.discard(obj)
+        self._paged.pop(obj, None)
+
+    def written(self, obj: int, end: int, /) -> None:
+        had = self.size_of(obj)
+        had.generation += 1
+        had.given += 1
+        if end > had.own:
+            had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
+
+    def misplaced(self, file: OpenFile, /) -> None:
+        file.note_misplaced()
+        self._paged.pop(file.object, None)
+        self.invalidate(file.object)
+
+    # --- versions: replicated contents can change while size and mtime, by which the kernel goes, stay the same -------
+
+    def opened(self, handle: Handle, /) -> None:
+        if handle.appends and handle.file.object in self.longer:
+            raise StatusError(nfsstat3.NFS3ERR_STALE)  # The kernel looks for the end again, and opens again.
+        if handle.file.replicated is not None:
+            self._rebases[handle] = handle.file.replicated.rebases
+
+    def keeps_pages(self, handle: Handle) -> bool:
+        """Return whether the kernel may keep the file's pages over this open."""
+        file = handle.file
+        return handle not in file.refusals and (file.draft is None or self._paged.get(file.object) == file.draft.base)
+
+    def abandoned(self, handle: Handle) -> None:
+        """Forget a handle that the kernel does not get after all."""
+        self._rebases.pop(handle, None)
+
+    def released(self, handle: Handle, /) -> None:
+        file, state, rebases = handle.file, handle.file.replicated, self._rebases.pop(handle, 0)
+        if state is None:
+            return
+        if not file.dirty:
+            if rebases == state.rebases:  # Only now is it certain that the open has dropped any old pages.
+                remember(self._paged, file.object, state.draft.base)
+        elif file.handles == 1:  # The commit has failed, so the kernel has bytes that the file has not.
+            self._paged.pop(file.object, None)
+            self.invalidate(file.object)
+
+    def followed(self, obj: int, version: Version, /) -> None:
+        if self._paged.get(obj) != version:
+            self._paged.pop(obj, None)
+
+    def committed(self, obj: int, version: Version, /) -> None:
+        if obj in self._paged:
+            self._paged[obj] = version
+
+
+class KernelPages:
+    """Serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
+
+    def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
+        self._kernel, self._files, self._layer = kernel, files, layer
+        self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
+        """Where the kernel's size may be too great, this has by file and thread what :meth:`goes_on` has noted."""
+        self.unpaged: set[OpenFile] = set()
+        """The kernel has no pages of these local files, so a write that bypasses them has none to drop."""
+
+    # --- sizes --------------------------------------------------------------------------------------------------------
+
+    async def raise_size(self, file: OpenFile) -> None:
+        """Have the kernel know that an open file is at least as long as it is known to be here."""
+        if not self._kernel.lags(file) or file.draft is None:
+            return
+        with self._files.using(file.object):
+            await self._layer.catch_up(file)
+            size, last = file.draft.size, b""
+            with suppress(OSError):  # A reader is going to hear why, and the kernel takes the next answer instead.
+                last = await file.draft.read(size - 1, 1) if size else b""
+            then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
+            await self._drop(file, *then)  # The second drop is for a byte that is written over meanwhile.
+            had = self._kernel.size_of(file.object)
+            had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
+
+    async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
+        """Prepare the kernel for an answer from which reads get their size, or which it never ignores."""
+        file = self._files.find(entry.st_ino)
+        if file is None or file.replicated is None:
+            return entry
+        if self._kernel.lags(file):
+            await self.raise_size(file)
+            if not self._kernel.answered(file.object, entry.st_size, self._files.find):
+                entry.attr_timeout = 0
+        self._has_woken(file, thread)
+        is_taken = self._is_undisturbed(file, thread, None)
+        self.goes_on(file, thread, entry.st_size if is_taken else None)
+        return entry
+
+    def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
+        """Note an answer to a thread.  The kernel takes ``size`` when the thread wakes, unless it is disturbed."""
+        if thread and file.replicated is not None and (had := self._kernel.size_of(file.object)).most > file.size:
+            remember(self._threads, (file.object, thread), (had.generation, size))
+        else:
+            self._threads.pop((file.object, thread), None)
+
+    def _is_undisturbed(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
+        """Return whether the kernel has heard nothing of the file since this thread's last answer.
+
+        If that answer is not known, the question is about the time since the generation ``otherwise``.
+        """
+        had = self._kernel.size_of(file.object)
+        generation, _ = self._threads.get((file.object, thread), (otherwise, None))
+        return generation == had.generation and not had.drops
+
+    def _has_woken(self, file: OpenFile, thread: int) -> None:
+        """Note a thread's next request.  If the kernel is undisturbed, it has taken the size of the last answer."""
+        _, size = self._threads.get((file.object, thread), (None, None))
+        if size is not None and self._is_undisturbed(file, thread, None):
+            had = self._kernel.size_of(file.object)
+            had.most = max(had.least, size)
+
+    # --- dropping pages -----------------------------------------------------------------------------------------------
+
+    async def refresh(self, file: OpenFile) -> None:
+        """Have the kernel forget all that it has of a file."""
+        await self._drop(file)
+        await self.raise_size(file)
+
+    async def write_back(self, file: OpenFile) -> None:
+        """Have the kernel send what programs have written to mappings."""
+        if file.can_be_mapped:
+            await self._drop(file)
+
+    async def _drop(self, file: OpenFile, *then: bytes) -> None:
+        had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+        if had.is_uncached and not then:
+            return
+        given = had.given
+        self._kernel.invalidate(file.object)
+        had.drops += 1
+        try:
+            with may_give_up():
+                await to_kernel.send(drop_pages(file.object), *then)
+        finally:
+            had.drops -= 1
+            had.generation += 1
+        self._kernel.invalidate(file.object)
+        had.dropped = max(had.dropped, given)
+
+    # --- local contents -----------------------------------------------------------------------------------------------
+
+    def write_local(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
+        """Write contents in the folder.  ``direct`` says whether the descriptor bypasses the kernel's pages."""
+        file, offset, data = handle.file, request.offset, request.data
+        appends = bool(request.flags & os.O_APPEND) and self._may_be_at_end(file, offset)
+        if request.mapped:
+            data = self._with_bypassing_writes(file, offset, data)
+        writing = self._layer.write(handle, offset, data, appends=appends)
+        if direct and not request.mapped:
+            return self._bypass(file, offset, b"" if appends else data, writing)
+        self.unpaged.discard(file)
+        return writing
+
+    def _may_be_at_end(self, file: OpenFile, offset: int) -> bool:
+        """The flags do not show RWF_NOAPPEND, but an offset below the kernel's size does."""
+        may_lag = file.local.mended_from is not None or file.object in self._kernel.longer
+        return may_lag or offset >= file.size or not self._files.is_here(file.known)
+
+    async def _bypass(self, file: OpenFile, offset: int, data: bytes, writing: Answer[int]) -> int:
+        """Pages that others have read lack the write, so they are dropped before the writer goes on."""
+        written, under_way = await writing, self._kernel.bypassing
+        if file not in self.unpaged or (under_way and self._kernel.is_bypassed(file.object)):
+            self.unpaged.add(file)
+            under_way.append(write := (file.object, offset, data[:written]))
+            try:
+                await self._drop(file)
+            finally:
+                under_way.remove(write)
+        return written
+
+    def _with_bypassing_writes(self, file: OpenFile, offset: int, pages: bytes) -> bytes:
+        """Changed pages of a mapping come back whole, and would undo the write for which they are dropped."""
+        for obj, at, data in self._kernel.bypassing:
+            first, end = max(offset, at), min(offset + len(pages), at + len(data))
+            if obj == file.object and first < end:
+                pages = pages[: first - offset] + data[first - at : end - at] + pages[end - offset :]
+        return pages
+
+    # --- replicated contents ------------------------------------------------------------------------------------------
+
+    async def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> bytes:
+        """A short answer makes the kernel lower its size.  If it may not, it gets an error and asks once more."""
+        file, had = handle.file, self._kernel.size_of(handle.file.object)
+        generation, had.is_read = had.generation, True
+        self._has_woken(file, thread)
+        had.given += 1
+        appended = None if file.draft is None else file.draft.appended_from
+        waits = appended is not None and appended < offset + size
+        follows = waits and offset <= (appended or 0)
+        if waits and had.part is not None and had.part.size < FULL_BYTES:
+            file.note_append(False)  # Nearly always that call is whole, and it may need this page to return.
+        had.followers += follows
+        try:
+            data = await self._layer.read(handle, offset, size)
+        finally:
+            had.followers -= follows
+        end = offset + len(data)
+        if len(data) < size and end < had.most:
+            had.lower(end)
+            if self._is_undisturbed(file, thread, generation):
+                had.most = end
+                self.goes_on(file, thread)
+            elif had.most > file.size:
+                self.goes_on(file, thread)
+                raise pyfuse3.FUSEError(errno.ESTALE)
+        return data
+
+    async def write(self, handle: Handle, request: Write, direct: bool) -> int:
+        """Write contents in blocks, and keep commits from falling between the parts of one append."""
+        file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
+        appends = bool(request.flags & os.O_APPEND) and offset >= had.own  # A lower one means RWF_NOAPPEND.
+        tries_pages = not direct and bool(request.flags & os.O_DIRECT)
+        halved = appends and may_be_halved(offset, len(data), direct=direct or tries_pages)
+        part, before, ends_call = None, None, False
+        if halved or (appends and had.part is not None):
+            part = Part.of(handle, request.thread, len(data))
+            before = await self._before_part(part, tries_pages)
+            if ends_call := part.must_end_call():
+                data, halved = data[: -mmap.PAGESIZE], False
+        mapped = request.mapped
+        written = await self._layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
+        if ends_call:
+            await self._layer.catch_up(file)
+        if part is not None and (halved or (ends_call and tries_pages)):
+            had.part, part.answered, part.is_cut_off = part, trio.current_time(), ends_call
+        if direct and file.handles > 1 and had.is_read and not (len(data) >= FULL_BYTES and had.followers):
+            had.is_read = False  # The kernel has dropped the page before it asked, but a reader may have been quick.
+            if len(data) < FULL_BYTES:  # Otherwise the next read would commit, with its page locked.
+                file.note_append(False)
+                await self._layer.catch_up(file)
+            await self._drop(file)
+        return written
+
+    async def _before_part(self, part: Part, tries_pages: bool) -> Callable[[], None] | None:
+        """End the last call if this part is of another.  Otherwise return a check that no commit has come between."""
+        file, arrived = part.handle.file, trio.current_time()
+        had, state = self._kernel.size_of(file.object), file.replicated
+        assert state is not None
+        last, had.part = had.part, None
+        file.expect_return(part.has_returned)
+        if last is None or not part.may_continue(last):
+            is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
+            file.note_append(False)
+            if is_awaited:
+                await self._layer.catch_up(file)
+            return None
+        if state.draft.has_appends and last.size >= FULL_BYTES:
+            part.behind = last.behind + last.size
+
+        def require_uncut() -> None:
+            """Memory or space may force a commit behind a part.  The kernel makes a short count of this error."""
+            if not state.draft.has_appends and part.continues(last, arrived):
+                if tries_pages and not last.is_cut_off:
+                    had.part, last.answered, last.is_cut_off = last, trio.current_time(), True
+                raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
+
+        return require_uncut
+
+    def end_append(self, file: OpenFile) -> None:
+        """Note that no append is under way.  The kernel keeps a sync, a SETATTR and a fallocate apart from writes."""
+        if file.replicated is not None:
+            self._kernel.size_of(file.object).part = None
+            file.note_append(False)
+
+    def returned(self, file: OpenFile, thread: int) -> None:
+        """Note that a thread closes or locks a file, so that no more is going to come of its last write."""
+        if thread and file.replicated is not None and file.replicated.halved is not None:
+            part = self._kernel.size_of(file.object).part
+            if part is not None and part.thread == thread:
+                self.end_append(file)
