@@ -96,8 +96,8 @@ def first_chains_need_room() -> None:
 def doubtful_chains_dropped() -> None:
     """A wrong clock loses a journal."""
 
-    def without_cause(real, self, call, done, now):
-        return real(self, call, Completion(done.ticket, done.result, done.error and OutcomeUnknown()), now)
+    def without_cause(real, self, call, done, *times):
+        return real(self, call, Completion(done.ticket, done.result, done.error and OutcomeUnknown()), *times)
 
     wrap(Sender.ended, without_cause)
 

@@ -130,7 +130,7 @@ def contents_deleted_at_once() -> None:
 def stopped_chains_dropped() -> None:
     """Full disks and wrong clocks lose updates."""
 
-    def for_good(real, self, call, done, now):
-        return real(self, call, Completion(done.ticket, done.result, done.error and OperationRefused()), now)
+    def for_good(real, self, call, done, *times):
+        return real(self, call, Completion(done.ticket, done.result, done.error and OperationRefused()), *times)
 
     wrap(Sender.ended, for_good)
