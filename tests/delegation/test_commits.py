@@ -169,6 +169,18 @@ async def test_a_late_commit_undoes_nothing(stage, holder, store, mine, theirs, 
     assert stage.other.do(stat(FILE)).attributes(FILE).mode == (0o600 if theirs is None else 0o777)
 
 
+async def test_a_late_commit_without_an_old_root_replaces_nothing(stage, holder, store) -> None:
+    changes = changes_of(sattr3(size=4, wrote=True))
+    blind = replace(commit(FILE), argument=pack((changes, None, None, 0, root_of(b"mine"), stage.wall_ns)))
+    assert parse_answer(holder.client.gather_here(blind, holder.now(), {b"mine".ljust(32): b"mine"})).ok
+    holder.is_stopped = True
+    assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok
+    successor = holder.restart()
+    await store(successor)
+    successor.flush()
+    assert (root_at(stage, FILE), successor.client.sender.refused) == (root_of(b"theirs"), 1)
+
+
 @pytest.mark.parametrize("records_lost", range(1, 5))
 async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, blocks, store, records_lost) -> None:
     blocks.is_full = True

@@ -1,11 +1,15 @@
 """Broken rules of queued commits, by their numbers."""
 
-from qunfs.delegation import commits
+import msgpack
+
+from qunfs.delegation import commits, conflicts
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder
+from qunfs.objects.contents import COMMIT
+from qunfs.protocol.model.packing import pack
 from qunfs.vfs.outbox import Outbox
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns
+from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/file-layer.md, queued commits"
 TESTS = "tests/delegation/test_commits.py"
@@ -22,6 +26,23 @@ def old_chains_are_tried() -> None:
 def old_commits_stay() -> None:
     """The queue never moves again."""
     replace(Outbox._hold_stale, lambda _self, commits: [entry for entry in commits if entry.is_held])
+
+
+@mutant("4: a commit needs an old root", WHERE, f"{TESTS}::test_a_late_commit_without_an_old_root_replaces_nothing")
+def blind_commits_outlast_conflicts() -> None:
+    """A late commit replaces what another mount has written."""
+
+    def with_old_root(member, root):
+        argument = msgpack.unpackb(member.argument)
+        return conflicts.with_packed_argument(member, pack([*argument[:2], root, *argument[3:]]))
+
+    def unchecked(real, member, *rest):
+        if member.method != COMMIT or msgpack.unpackb(member.argument)[2] is not None:
+            return real(member, *rest)
+        instead = real(with_old_root(member, b""), *rest)
+        return instead and with_old_root(instead, None)
+
+    wrap(conflicts.only_the_writes, unchecked)
 
 
 @mutant("4: a waiting rename fails", WHERE, f"{TESTS}::test_a_file_whose_blocks_are_refused_gets_no_name")
