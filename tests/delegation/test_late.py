@@ -7,8 +7,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.group import Group, as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import NoRoom, WrongType
-from qunfs.protocol.model.lease import home_of_chains
-from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, VOID, Call
+from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
+from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, TYPE_KEY, VOID, Call
 from tests.delegation.calls import DIR, NEW, SERVERS, USER, chmod, create, lookup, mkdir, take, vain
 from tests.delegation.stage import Actor, Stage
 from tests.delegation.test_conflicts import killed_with, sent_after
@@ -29,6 +29,12 @@ def test_nobody_can_give_the_home_of_chains_another_type(stage: Stage) -> None:
     assert (holder.flush().error, holder.client.sender.refused) == (None, 0)
     assert stage.other.do(lookup(DIR, b"new")).result[0] == NEW
     assert isinstance(theft.error, WrongType)
+
+
+def test_a_chain_leaves_its_home_with_the_type_of_leases(stage: Stage) -> None:
+    holder = stage.holder(Mode.ASYNC)
+    home = home_of_chains(holder.lease, DIR, SERVERS)
+    assert stage.stores[1].open(home, stage.history(1, home).head.src).get(TYPE_KEY) == LEASE_TYPE.encode()
 
 
 def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage: Stage) -> None:

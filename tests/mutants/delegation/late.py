@@ -1,9 +1,12 @@
 """Broken rules by which others, who change nothing, cost a mount none of its queued updates."""
 
+from dataclasses import replace as changed
+
+from qunfs.delegation import backlog
 from qunfs.protocol.model import lease
 from qunfs.protocol.replica import execution
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns
+from tests.mutants.patching import returns, wrap
 
 IDS = "docs/internals/protocol.md, private ids"
 TESTS = "tests/delegation/test_late.py"
@@ -14,3 +17,21 @@ KEEPS_TYPE = f"{TESTS}::test_nobody_can_give_the_home_of_chains_another_type"
 def homes_take_any_type() -> None:
     """Any client has another's queued updates dropped when disks are full."""
     returns(lease.is_lease_object, False, inside=execution._untyped)
+
+
+@mutant("a chain names its home with that type", IDS, KEEPS_TYPE)
+def chains_misname_their_homes() -> None:
+    """A chain that full disks have stopped cannot be voided, so its updates are dropped."""
+
+    def misnamed(real, group, sending, is_first_try):
+        call = real(group, sending, is_first_try)
+        objects = tuple((obj, "counter" if obj == sending.home else kind) for obj, kind in call.objects)
+        return changed(call, objects=objects)
+
+    wrap(backlog._call_of, misnamed)
+
+
+@mutant("a chain gives its home that type", IDS, f"{TESTS}::test_a_chain_leaves_its_home_with_the_type_of_leases")
+def homes_stay_untyped() -> None:
+    """The home of chains has answers and no type."""
+    returns(lease.is_lease_object, False, inside=execution.run_update)
