@@ -12,6 +12,7 @@ from qunfs.objects.lock_names import badge_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import WrongClock
+from qunfs.protocol.model.lease import PASSES_MAX
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from tests.delegation.calls import (
@@ -121,6 +122,18 @@ def test_an_object_is_taken_once_its_holder_has_sent_all(stage: Stage, holder: A
     assert rival.do(take(FILE, rival.lease)).ok != is_killed
     assert not sent_after(holder, 5).log
     assert rival.mode_of(FILE) == 0o700
+
+
+def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(stage: Stage, holder: Actor) -> None:
+    busy, rival = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 2, Mode.WRITE_THROUGH)
+    rival.get_busy()
+    busy.get_busy()
+    files = [file(2000 + number) for number in range(2 * PASSES_MAX)]
+    assert all(busy.do(create(ROOT, b"%d" % obj, obj)).ok for obj in files)
+    assert stage.other.do(chmod(files[0], 0o700)).ok  # The lease is returned, so each later recall finds it so.
+    assert rival.do(remove(DIR, b"tmp", NEW)).ok
+    assert all(rival.reply(ticket).ok for ticket in [rival.begin(chmod(obj, 0o600)) for obj in files])
+    assert rival.do(take(FILE, rival.lease)).ok
 
 
 @pytest.mark.parametrize("seconds", [65, 29 * 86400])

@@ -7,6 +7,7 @@ from qunfs.delegation.sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
+from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
@@ -68,6 +69,23 @@ def undisturbed_marks_taken() -> None:
 def returned_leases_forgotten() -> None:
     """A distant mount removes another's tree at a round trip for each file."""
     returns(lease.covers, False, inside=take)
+
+
+@mutant(
+    "a returned lease is listed once",
+    WHERE,
+    f"{TESTS}::test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned",
+)
+def returned_leases_repeat() -> None:
+    """After many recalls of one lease, a mount can take no object of the others that were returned."""
+
+    def listing(real, self, asked):
+        is_over, passes = (yield from real(self, asked)), self._context.passes
+        if is_over:
+            passes.returned = (asked + passes.returned)[: lease.PASSES_MAX * lease.LEASE_BYTES]
+        return is_over
+
+    wrap(Recalls._ask, listing)
 
 
 @mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")
