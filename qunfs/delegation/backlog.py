@@ -138,7 +138,7 @@ class Backlog:
         elif fields[0] == _SENDING:
             self._sending = _Sending(*fields[1:])
         elif fields[0] == _FOLDED:
-            self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
+            self.entries[-1] = _entry_of(msgpack.unpackb(fields[1]))
         elif fields[0] == _REPEATED:
             self._replace_first(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _BARRED:
@@ -165,11 +165,8 @@ class Backlog:
         """Have an update of the same objects instead of :meth:`last_unsent`, unless the journal cannot keep it."""
         if not self._record(pack((_FOLDED, _record_of(entry)))):
             return False
-        self._replace_last(entry)
-        return True
-
-    def _replace_last(self, entry: Entry) -> None:
         self.entries[-1] = entry
+        return True
 
     def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
         """Have another commit of the same append instead of the first entry, which the replicas have refused."""
@@ -196,8 +193,8 @@ class Backlog:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
-    def chain(self, session: bytes, n: int) -> Call | None:
-        """What to send next to n servers; None while the journal can neither note that nor be emptied."""
+    def chain(self, session: bytes, n: int, since: int = 0) -> Call | None:
+        """Return the chain for n servers, or None while the journal cannot note it.  A new one dates from ``since``."""
         if self._sending is not None:
             return self._same_chain(self._sending)
         group, first = Group(), self.entries[0].member
@@ -209,7 +206,8 @@ class Backlog:
             ):
                 break
         self._sequence += 1
-        sending = _Sending(session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n))
+        home = home_of_chains(first.lease, first.home, n)
+        sending = _Sending(session, self._sequence, len(group.members), home, since)
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending

@@ -47,6 +47,8 @@ class Tenure:
         self.used = 0.0
         self.opening_s = 0.0
         """How long it took to open the lease."""
+        self.opened_ns = 0
+        """Replicas admitted this time then, so a clock that shows an earlier one has been set back."""
         self._credentials = Credentials(0, 0)
         self._checked, self._checked_ns = 0.0, 0
         self._updates = 0
@@ -78,7 +80,7 @@ class Tenure:
         context.counters["leases"] += 1
         context.passes.add(lease)
         self.lease = self.owed = lease
-        self.used, self.opening_s = asked, context.now() - asked
+        self.used, self.opening_s, self.opened_ns = asked, context.now() - asked, asked_ns
         while self.lease and not self._is_idle():
             self._renew(asked, asked_ns)
             yield Pause(CHECK_S)

@@ -208,7 +208,7 @@ def test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit(skew_
     assert stage.other.do(stat(FILE)).attributes(FILE).nlink == 2
 
 
-def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set():
+def _queued_behind_the_horizon():
     stage = Stage()
     holder = stage.holder(Mode.ASYNC)
     for place in (6, 12):  # The chain of the first of these mounts drops an answer, and so makes a horizon.
@@ -223,8 +223,33 @@ def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is
         assert holder.flush().error is None
     holder.skew_s = -365 * 86400
     assert holder.knows(chmod(DIR + 12, 0o700))
-    assert isinstance(holder.flush().error, WrongClock)
+    return stage, holder
+
+
+@pytest.mark.parametrize("by_successor", [False, True])
+@pytest.mark.parametrize("during_last_attempt", [False, True])
+def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set(by_successor, during_last_attempt):
+    stage, holder = _queued_behind_the_horizon()
+    if by_successor:
+        holder = holder.restart()
+        holder.skew_s = -365 * 86400
+    if during_last_attempt:
+        stage.until(lambda: holder.counters["retries"] >= 2)
+    else:
+        assert isinstance(holder.flush().error, WrongClock)
     holder.skew_s = 0
+    _require_arrival(stage, holder)
+
+
+def test_it_also_runs_if_its_mount_is_killed_while_the_servers_are_away():
+    stage, holder = _queued_behind_the_horizon()
+    stage.down = range(6)
+    stage.wait(5)
+    stage.down = ()
+    _require_arrival(stage, holder.restart())
+
+
+def _require_arrival(stage, holder):
     stage.wait(5)
     assert (holder.flush().error, holder.client.sender.refused) == (None, 0), holder.log
     assert stage.other.mode_of(DIR + 12) == 0o700

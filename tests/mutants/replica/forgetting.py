@@ -127,6 +127,16 @@ def refused_chains_stay_in_doubt() -> None:
     )
 
 
+@mutant(
+    "a chain is no older than its lease",
+    ONCE,
+    f"{OLD}::test_it_also_runs_if_its_mount_is_killed_while_the_servers_are_away",
+)
+def chains_date_from_their_updates() -> None:
+    """A clock that was set back, an outage and a kill lose acknowledged updates."""
+    wrap(Backlog.chain, lambda real, self, session, n, _since: real(self, session, n))
+
+
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
 def litter_without_limit() -> None:
     """Any client fills the disks with records that nobody can remove."""
