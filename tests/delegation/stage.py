@@ -77,7 +77,9 @@ class Stage(Harness):
 class Actor(Process):
     """A client process."""
 
-    def __init__(self, stage: Stage, index: int, mode: Mode = Mode.NONE, journal: MemoryJournal | None = None) -> None:
+    def __init__(
+        self, stage: Stage, index: int, mode: Mode = Mode.NONE, journal: MemoryJournal | None = None, skew_s: float = 0
+    ) -> None:
         origin, chance = Origin(False, index, len(stage.actors)), Random(len(stage.actors))
         stage.actors.append(self)
         self.journal = journal or MemoryJournal()
@@ -89,6 +91,8 @@ class Actor(Process):
         super().__init__(stage, client, origin)
         self.counters = client.counters
         self.completions: dict[int, Completion] = {}
+        self.skew_s = skew_s
+        self.client.wall_ns = stage.clock.wall_ns(skew_s)
         self.go_on()
 
     @property
@@ -148,10 +152,10 @@ class Actor(Process):
             self.do(vain(ROOT))
         self.harness.wait(10 * (self.request_s + self.reply_s))
 
-    def restart(self) -> "Actor":
-        """Kill it; the next mount with the same contents folder."""
+    def restart(self, skew_s: float = 0) -> "Actor":
+        """Kill the mount, and return the next with the same contents folder.  Its clock is ahead by ``skew_s``."""
         self.is_stopped = True
-        return Actor(self.harness, self.origin.principal, Mode.ASYNC, self.journal)
+        return Actor(self.harness, self.origin.principal, Mode.ASYNC, self.journal, skew_s)
 
     def completed(self, done: Completion) -> None:
         self.completions[done.ticket] = done

@@ -208,6 +208,23 @@ def test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit(skew_
     assert stage.other.do(stat(FILE)).attributes(FILE).nlink == 2
 
 
+@pytest.mark.parametrize("skew_s", [-300, 0, 300])
+def test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too(skew_s):
+    stage = Stage()
+    holder = stage.holder(Mode.ASYNC)
+    holder.skew_s = 86400
+    stage.wait(0.5)
+    stage.down = range(6)
+    assert holder.knows(link(FILE, DIR, b"second"))
+    stage.wait(1)
+    assert holder.client.backlog.last_unsent() is None
+    stage.down = ()
+    again = holder.restart(skew_s)
+    stage.wait(5)
+    assert (again.flush().error, again.client.sender.refused) == (None, 0)
+    assert stage.other.do(stat(FILE)).attributes(FILE).nlink == 2
+
+
 def _queued_behind_the_horizon():
     stage = Stage()
     holder = stage.holder(Mode.ASYNC)
@@ -231,8 +248,7 @@ def _queued_behind_the_horizon():
 def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set(by_successor, during_last_attempt):
     stage, holder = _queued_behind_the_horizon()
     if by_successor:
-        holder = holder.restart()
-        holder.skew_s = -365 * 86400
+        holder = holder.restart(skew_s=-365 * 86400)
     if during_last_attempt:
         stage.until(lambda: holder.counters["retries"] >= 2)
     else:

@@ -22,6 +22,7 @@ LIMIT = "docs/internals/protocol.md, the limit on litter"
 OLD = "tests/delegation/test_forgetting.py"
 LITTER = "tests/delegation/test_litter_limit.py"
 ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"
+IN_DOUBT = f"{OLD}::test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too"
 
 
 @mutant("old entries go", ONCE, f"{OLD}::test_old_entries_of_any_client_go_with_a_later_update")
@@ -101,13 +102,13 @@ def updates_keep_a_future_since() -> None:
     )
 
 
-@mutant("a chain's too", ONCE, f"{OLD}::test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon")
+@mutant("a chain's too", ONCE, IN_DOUBT)
 def chains_keep_a_future_since() -> None:
     """A queue stands still for a year."""
     returns(Backlog.backdate, None)
 
 
-@mutant("by any admitted clock", ONCE, f"{OLD}::test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit")
+@mutant("by any admitted clock", ONCE, IN_DOUBT)
 def only_exact_clocks_backdate() -> None:
     """A queue stands still while the clock is a few minutes off."""
     errors._ADMITTED_S = 60.0
