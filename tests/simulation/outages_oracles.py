@@ -75,8 +75,8 @@ class Update:
     """In true seconds.  Servers count the age of its answer from then, even if a repair completes it days later."""
     has_wrong_clock: bool = False
     """Whether its machine's clock was behind while its caller waited."""
-    is_covered: bool = False
-    """Whether a later update of its client has run that wipes its sign, maybe before any version had that."""
+    covered: float = inf
+    """At this moment a later update of its client first wiped its sign, maybe before any version had that."""
 
     def __str__(self) -> str:
         return f"{self.kind} {self.number} of c{self.client}"
@@ -92,8 +92,13 @@ class Update:
         return {"chmod": "mode", "truncate": "mtime", "report": "mtime"}.get(self.kind, "piece"), self.obj, self.number
 
     @property
+    def settled(self) -> float:
+        """By this moment the update has had its turn, so later changes are no conflict for it."""
+        return min(self.ran, self.covered)
+
+    @property
     def has_run(self) -> bool:
-        return self.ran < inf or self.is_covered
+        return self.settled < inf
 
     def wipes(self, other: "Update") -> bool:
         if other.victim:
@@ -174,7 +179,7 @@ class OutageOracles(BurialOracles, TreeOracles):
         waiting = [update for update in self.updates if update.client == client and not update.has_run]
         for sign in (after - before).elements():
             if sign in self.by_sign:
-                self._has_run(self.by_sign[sign])
+                self._has_run(self.by_sign[sign], before)
         causes = [update for update in waiting if update.ran < inf or (update.has_run and update.kind == "truncate")]
         for sign in before - after:
             if sign in self.by_sign:
@@ -187,7 +192,7 @@ class OutageOracles(BurialOracles, TreeOracles):
             yield from (("piece", obj, number) for number in self.pieces[rows.get(ROOT_ROW, b"")])
             yield from (("name", place, child) for place, child in _names(obj, rows))
 
-    def _has_run(self, update: Update) -> None:
+    def _has_run(self, update: Update, before: Counter[Sign]) -> None:
         self._trace(f"{update} takes effect")
         if update.ran < inf:
             raise Violation(f"twice: {update} has taken effect again")
@@ -195,16 +200,20 @@ class OutageOracles(BurialOracles, TreeOracles):
         self._check_truth(update)
         wiping = [update]
         for earlier in reversed(self.updates[: update.number - 1]):
-            is_hidden = any(later.wipes(earlier) for later in wiping) or self._builds_on(update, earlier)
+            is_hidden = any(later.wipes(earlier) for later in wiping) or self._builds_on(update, earlier, before)
             if earlier.client == update.client and is_hidden:
-                earlier.is_covered = True
+                earlier.covered = min(earlier.covered, update.ran)
                 wiping.append(earlier)
 
-    def _builds_on(self, update: Update, earlier: Update) -> bool:
-        """An append hides the time that a truncation has set, but then no older piece is left."""
+    def _builds_on(self, update: Update, earlier: Update, before: Counter[Sign]) -> bool:
+        """An append hides the time that a truncation sets in the same version, which then keeps no piece of the last.
+
+        The pieces' numbers alone do not tell: another mount's rewrite leaves only later ones too.
+        """
         if (update.kind, earlier.kind) != ("append", "truncate") or update.obj != earlier.obj:
             return False
-        return min(self.pieces[self._rows[update.obj][ROOT_ROW]]) > earlier.number
+        pieces = self.pieces[self._rows[update.obj][ROOT_ROW]]
+        return all(number > earlier.number and ("piece", update.obj, number) not in before for number in pieces)
 
     def _check_wiped(self, lost: Update, client: int, causes: Sequence[Update]) -> None:
         """Only an update that was still to be acknowledged when another client's ran may wipe that out."""
@@ -270,7 +279,7 @@ class OutageOracles(BurialOracles, TreeOracles):
 
     def _is_changed_by_others(self, key: object, update: Update) -> bool:
         since = min(update.unaware_since, update.ended or inf)
-        return any(by != update.client and since <= at <= update.ran for at, by in self._changes.get(key, ()))
+        return any(by != update.client and since <= at <= update.settled for at, by in self._changes.get(key, ()))
 
 
 def _names(obj: int, rows: Rows) -> list[tuple[Place, int]]:
