@@ -193,8 +193,8 @@ class Backlog:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
-    def chain(self, session: bytes, n: int, since: int = 0) -> Call | None:
-        """Return the chain for n servers, or None while the journal cannot note it.  A new one dates from ``since``."""
+    def chain(self, session: bytes, n: int) -> Call | None:
+        """What to send next to n servers; None while the journal can neither note that nor be emptied."""
         if self._sending is not None:
             return self._same_chain(self._sending)
         group, first = Group(), self.entries[0].member
@@ -206,8 +206,7 @@ class Backlog:
             ):
                 break
         self._sequence += 1
-        home = home_of_chains(first.lease, first.home, n)
-        sending = _Sending(session, self._sequence, len(group.members), home, since)
+        sending = _Sending(session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n))
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending

@@ -342,7 +342,7 @@ class Holder(StandIn):
         self._returning, self.tenure.owed = 0, b""
 
     def _send_chain(self) -> None:
-        chain, began = self.sender.next_chain(self._now, max(self.wall_ns, self.tenure.opened_ns)), self._now
+        chain, began = self.sender.next_chain(self._now), self._now
         if chain is None:
             self.tenure.end()
             self._release(self.sender.obstacle)

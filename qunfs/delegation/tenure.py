@@ -47,16 +47,17 @@ class Tenure:
         self.used = 0.0
         self.opening_s = 0.0
         """How long it took to open the lease."""
-        self.opened_ns = 0
-        """Replicas admitted this time then, so a clock that shows an earlier one has been set back."""
         self._credentials = Credentials(0, 0)
         self._checked, self._checked_ns = 0.0, 0
+        self._opened_ns = 0
+        """An update that is queued with an earlier time than this could date from before the replicas' horizon."""
         self._updates = 0
         self._not_before, self._pause_s = 0.0, PAUSE_FIRST_S
 
     def is_valid(self, now: float, wall_ns: int) -> bool:
         """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
-        return bool(self.lease) and now < self._checked + LEASE_S and wall_ns < self._checked_ns + _LEASE_NS
+        until_ns = self._checked_ns + _LEASE_NS
+        return bool(self.lease) and now < self._checked + LEASE_S and self._opened_ns <= wall_ns < until_ns
 
     def wants_lease(self, now: float, writes_back: bool = False) -> bool:
         """Count an update without a lease; whether it is time for one."""
@@ -80,7 +81,7 @@ class Tenure:
         context.counters["leases"] += 1
         context.passes.add(lease)
         self.lease = self.owed = lease
-        self.used, self.opening_s, self.opened_ns = asked, context.now() - asked, asked_ns
+        self.used, self.opening_s, self._opened_ns = asked, context.now() - asked, context.wall_ns()
         while self.lease and not self._is_idle():
             self._renew(asked, asked_ns)
             yield Pause(CHECK_S)

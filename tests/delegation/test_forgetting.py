@@ -23,7 +23,7 @@ from qunfs.protocol.replica import duplicates
 from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
-from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, link, lookup, mkdir, remove, stat
+from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, link, lookup, mkdir, remove, stat, vain
 from tests.delegation.stage import Actor, Stage
 from tests.nfsd.test_receipts import once
 
@@ -225,7 +225,7 @@ def test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too
     assert stage.other.do(stat(FILE)).attributes(FILE).nlink == 2
 
 
-def _queued_behind_the_horizon():
+def _holder_with_a_horizon():
     stage = Stage()
     holder = stage.holder(Mode.ASYNC)
     for place in (6, 12):  # The chain of the first of these mounts drops an answer, and so makes a horizon.
@@ -238,31 +238,68 @@ def _queued_behind_the_horizon():
         if place == 6:
             assert holder.knows(chmod(DIR + place, 0o700))
         assert holder.flush().error is None
-    holder.skew_s = -365 * 86400
-    assert holder.knows(chmod(DIR + 12, 0o700))
     return stage, holder
 
 
+def test_nothing_is_queued_with_a_clock_that_was_set_back():
+    stage, holder = _holder_with_a_horizon()
+    holder.skew_s = -365 * 86400
+    assert isinstance(holder.end(holder.begin(chmod(DIR + 12, 0o700))).error, WrongClock)
+    assert not holder.client.backlog.entries
+    holder.skew_s = 0
+    assert holder.do(chmod(DIR + 12, 0o700)).ok
+    _require_arrival(stage, holder)
+
+
 @pytest.mark.parametrize("by_successor", [False, True])
-@pytest.mark.parametrize("during_last_attempt", [False, True])
-def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set(by_successor, during_last_attempt):
-    stage, holder = _queued_behind_the_horizon()
+@pytest.mark.parametrize("then", ["refusal", "last attempt", "kill", "outage and kill"])
+def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, then):
+    stage, holder = _holder_with_a_horizon()
+    assert holder.knows(chmod(DIR + 12, 0o700))
+    holder.skew_s, stage.down = -365 * 86400, range(6 if "outage" in then else 0)
     if by_successor:
-        holder = holder.restart(skew_s=-365 * 86400)
-    if during_last_attempt:
+        holder = holder.restart(holder.skew_s)
+    if then == "refusal":
+        assert isinstance(holder.flush().error, WrongClock)
+    elif then == "last attempt":
         stage.until(lambda: holder.counters["retries"] >= 2)
     else:
-        assert isinstance(holder.flush().error, WrongClock)
+        stage.wait(5 if "outage" in then else 0.0001)
+        holder = holder.restart()
+    holder.skew_s, stage.down = 0, ()
+    _require_arrival(stage, holder)
+
+
+def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set():
+    stage, holder = _holder_with_a_horizon()
+    holder.skew_s, holder.client.tenure._opened_ns = -365 * 86400, 0  # Released journals may have such updates.
+    assert holder.knows(chmod(DIR + 12, 0o700))
+    assert isinstance(holder.flush().error, WrongClock)
     holder.skew_s = 0
     _require_arrival(stage, holder)
 
 
-def test_it_also_runs_if_its_mount_is_killed_while_the_servers_are_away():
-    stage, holder = _queued_behind_the_horizon()
-    stage.down = range(6)
-    stage.wait(5)
-    stage.down = ()
-    _require_arrival(stage, holder.restart())
+@pytest.mark.parametrize("skew_s", [-86400, 540, 86400])
+def test_a_clock_that_is_set_while_the_lease_opens_stops_no_queue(skew_s):
+    stage = Stage()
+    holder = Actor(stage, 1, Mode.ASYNC)
+    holder.do(vain(ROOT))
+    before, holder.skew_s = holder.counters["updates"], skew_s
+    stage.until(lambda: holder.counters["updates"] > before)
+    holder.skew_s = 0
+    stage.wait(1)
+    assert holder.do(mkdir(ROOT, b"dir", DIR + 12)).ok
+    assert holder.knows(chmod(DIR + 12, 0o700))
+    _require_arrival(stage, holder)
+
+
+def test_all_clocks_may_be_set_back_together():
+    stage, holder = _holder_with_a_horizon()
+    holder.skew_s = stage.other.skew_s = -7200
+    stage.skews = dict.fromkeys(range(6), -7200)
+    stage.wait(0.5)
+    assert holder.do(chmod(DIR + 12, 0o700)).ok
+    _require_arrival(stage, holder)
 
 
 def _require_arrival(stage, holder):

@@ -5,6 +5,7 @@ from dataclasses import replace as changed
 from qunfs.admin import litter as naming
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.sender import Sender
+from qunfs.delegation.tenure import Tenure
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update
@@ -128,14 +129,10 @@ def refused_chains_stay_in_doubt() -> None:
     )
 
 
-@mutant(
-    "a chain is no older than its lease",
-    ONCE,
-    f"{OLD}::test_it_also_runs_if_its_mount_is_killed_while_the_servers_are_away",
-)
-def chains_date_from_their_updates() -> None:
+@mutant("no update is older than its lease", ONCE, f"{OLD}::test_nothing_is_queued_with_a_clock_that_was_set_back")
+def clocks_that_were_set_back_queue() -> None:
     """A clock that was set back, an outage and a kill lose acknowledged updates."""
-    wrap(Backlog.chain, lambda real, self, session, n, _since: real(self, session, n))
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._opened_ns)))
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
