@@ -138,7 +138,7 @@ class Backlog:
         elif fields[0] == _SENDING:
             self._sending = _Sending(*fields[1:])
         elif fields[0] == _FOLDED:
-            self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
+            self.entries[-1] = _entry_of(msgpack.unpackb(fields[1]))
         elif fields[0] == _REPEATED:
             self._replace_first(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _BARRED:
@@ -165,11 +165,8 @@ class Backlog:
         """Have an update of the same objects instead of :meth:`last_unsent`, unless the journal cannot keep it."""
         if not self._record(pack((_FOLDED, _record_of(entry)))):
             return False
-        self._replace_last(entry)
-        return True
-
-    def _replace_last(self, entry: Entry) -> None:
         self.entries[-1] = entry
+        return True
 
     def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
         """Have another commit of the same append instead of the first entry, which the replicas have refused."""

@@ -7,6 +7,7 @@ from qunfs.delegation.sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
+from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
@@ -70,6 +71,23 @@ def returned_leases_forgotten() -> None:
     returns(lease.covers, False, inside=take)
 
 
+@mutant(
+    "a returned lease is listed once",
+    WHERE,
+    f"{TESTS}::test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned",
+)
+def returned_leases_repeat() -> None:
+    """After many recalls of one lease, a mount can take no object of the others that were returned."""
+
+    def listing(real, self, asked):
+        is_over, passes = (yield from real(self, asked)), self._context.passes
+        if is_over:
+            passes.returned = (asked + passes.returned)[: lease.PASSES_MAX * lease.LEASE_BYTES]
+        return is_over
+
+    wrap(Recalls._ask, listing)
+
+
 @mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")
 def writes_follow_a_refused_creation() -> None:
     """Another's file gets what was written."""
@@ -96,8 +114,8 @@ def first_chains_need_room() -> None:
 def doubtful_chains_dropped() -> None:
     """A wrong clock loses a journal."""
 
-    def without_cause(real, self, call, done, now):
-        return real(self, call, Completion(done.ticket, done.result, done.error and OutcomeUnknown()), now)
+    def without_cause(real, self, call, done, *times):
+        return real(self, call, Completion(done.ticket, done.result, done.error and OutcomeUnknown()), *times)
 
     wrap(Sender.ended, without_cause)
 

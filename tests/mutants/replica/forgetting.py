@@ -5,6 +5,7 @@ from dataclasses import replace as changed
 from qunfs.admin import litter as naming
 from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.sender import Sender
+from qunfs.delegation.tenure import Tenure
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update
@@ -22,6 +23,7 @@ LIMIT = "docs/internals/protocol.md, the limit on litter"
 OLD = "tests/delegation/test_forgetting.py"
 LITTER = "tests/delegation/test_litter_limit.py"
 ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"
+IN_DOUBT = f"{OLD}::test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too"
 
 
 @mutant("old entries go", ONCE, f"{OLD}::test_old_entries_of_any_client_go_with_a_later_update")
@@ -101,13 +103,13 @@ def updates_keep_a_future_since() -> None:
     )
 
 
-@mutant("a chain's too", ONCE, f"{OLD}::test_a_chain_from_a_clock_that_was_far_ahead_runs_once_and_moves_no_horizon")
+@mutant("a chain's too", ONCE, IN_DOUBT)
 def chains_keep_a_future_since() -> None:
     """A queue stands still for a year."""
     returns(Backlog.backdate, None)
 
 
-@mutant("by any admitted clock", ONCE, f"{OLD}::test_a_chain_from_the_future_leaves_with_any_clock_that_replicas_admit")
+@mutant("by any admitted clock", ONCE, IN_DOUBT)
 def only_exact_clocks_backdate() -> None:
     """A queue stands still while the clock is a few minutes off."""
     errors._ADMITTED_S = 60.0
@@ -125,6 +127,12 @@ def refused_chains_stay_in_doubt() -> None:
         lambda real, self, count, *rest: real(self, count, *rest) if count else None,
         inside=Sender._take_in,
     )
+
+
+@mutant("no update is older than its lease", ONCE, f"{OLD}::test_nothing_is_queued_with_a_clock_that_was_set_back")
+def clocks_that_were_set_back_queue() -> None:
+    """A clock that was set back, an outage and a kill lose acknowledged updates."""
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._opened_ns)))
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
