@@ -74,6 +74,8 @@ class Holder(StandIn):
         """Called when somebody begins to wait for the backlog."""
         self.has_lost_writes: Callable[[int], bool] | None = None
         """Of a file; such a one gets no new name."""
+        self.is_lease_needed: Callable[[], bool] = bool
+        """A lease that has ended is not returned while this says that the mount's kernel relies on it."""
         self._held_back: list[_Request] = []
         self._sent: dict[int, _Request] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
@@ -336,7 +338,7 @@ class Holder(StandIn):
             self._own[self._returning] = self._given_back
 
     def _may_give_back(self) -> bool:
-        return not self.tenure.lease and not self.backlog.entries
+        return not self.tenure.lease and not self.is_lease_needed() and not self.backlog.entries
 
     def _given_back(self, _completion: Completion) -> None:
         self._returning, self.tenure.owed = 0, b""

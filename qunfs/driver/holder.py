@@ -62,6 +62,17 @@ class HoldingClient(QuClient):
             self._wake_pump_by(due)
         return answer
 
+    def look_again(self) -> None:
+        """Return the lease if it is no longer needed."""
+        if not self._is_closed:
+            self._after_activity()
+            self._wake_pump()
+
+    def stays_delegated(self, obj: int, seconds: float) -> bool:
+        """Whether no other client can change an object for so long, unless this one returns its lease."""
+        tenure = self.holder.tenure
+        return tenure.copies.has(obj) and tenure.is_valid(time.monotonic() + seconds, WALL.now() + int(seconds * 1e9))
+
     def is_queued(self, obj: int) -> bool:
         """Whether an update of an object waits for write-back."""
         return obj in self.holder.backlog.last_of

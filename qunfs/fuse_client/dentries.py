@@ -1,83 +1,311 @@
-"""Asking the kernel what it has of the tree, and making it let go."""
+"""The names that the kernel has, and for how long it may use them without a LOOKUP.
 
-from collections.abc import Callable
+The kernel takes some decisions by itself, such as ENOTDIR or EISDIR, so it may keep a name only while its type is
+certain.  That is so for BELIEF_S after the replicas were asked (``qunfs.nfs.beliefs``), and for a delegated object
+until the mount returns its lease.
+"""
+
+import math
+import time
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 import pyfuse3
 import trio
 
+from qunfs.base.recent import remember
+from qunfs.driver.holder import HoldingClient
 from qunfs.fuse_client.binding.notifications import can_expire, drop_name, expire_name, to_kernel
-from qunfs.fuse_client.places import Place, Places
-from qunfs.objects.ids import ROOT
-from qunfs.vfs.name_cache import NameCache
+from qunfs.nfs.beliefs import BELIEF_S
+from qunfs.nfs.types import ftype3
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.vfs.files import Files
+
+_CLOCK_MONOTONIC_COARSE: Final = 6
+
+KEPT_S: Final = BELIEF_S - 2 * time.clock_getres(_CLOCK_MONOTONIC_COARSE)
+"""The kernel rounds a time-out up to a tick of its clock, and keeps the name during that tick too."""
+DELEGATED_S: Final = 1.0
+"""The kernel keeps the name of a delegated object for so long, if the lease lasts."""
+FILLED_S: Final = 1.0
+"""It keeps the name of another directory only for so long after that was seen with an entry."""
+
+SLACK_S: Final = 2.0
+"""For so long a request may still come by a name that has expired, because its walk began before."""
+MOVED_S: Final = 0.1
+"""This replaces SLACK_S for a name that the kernel is known to have lost."""
+
+OBJECTS_MAX: Final = 65_536
+"""The names of so many objects are remembered, in about 30 MiB."""
+NAMES_OF_OBJECT_MAX: Final = 8
 
 DROP_S: Final = 1.0
-"""How long to wait for the kernel to drop a name.  It needs a lock that the waiting program itself may hold."""
+"""The mount waits so long for the kernel to drop a name.  That needs a lock which the waiting program may hold."""
 _NAMES_AT_ONCE: Final = 28
-"""So many of the longest fit into a message to the notifier."""
+"""So many of the longest names fit into a message to the notifier."""
 _CAN_EXPIRE: Final = can_expire()
 
 
-class Dentries:
-    """Of a mount whose top directory is ``top``."""
+@dataclass(eq=False, slots=True)
+class Dentry:
+    """A name in a directory, and the object that the kernel takes it for."""
 
-    def __init__(self, places: Places, names: NameCache, top: int = ROOT) -> None:
-        self._places, self._names, self._top = places, names, top
+    directory: int
+    name: bytes
+    object: int
+    asked: float = -math.inf
+    """This is when the request was sent that confirmed the name last."""
+    until: float = -math.inf
+    """Until then the kernel may use the name without a LOOKUP."""
+    found: float = -math.inf
+    """This is when a LOOKUP last gave the name to a system call."""
+    lease: bytes = b""
+    """The object was delegated under this lease when the name was confirmed, so no other client has renamed it."""
+
+    @property
+    def used(self) -> float:
+        """No system call has come by the name after this time."""
+        return max(self.until, self.found)
+
+    def end_by(self, moment: float) -> None:
+        self.until, self.found = min(self.until, moment), min(self.found, moment)
+
+
+def void_in_kernel(inode: int) -> bool:
+    """Have the kernel ask for attributes again before it uses them.  Return whether it knows the inode."""
+    try:
+        pyfuse3.invalidate_inode(inode, attr_only=True)
+    except OSError:
+        return False
+    return True
+
+
+class Dentries:
+    """The mount's picture of the kernel's names.  A file has at most one name that the kernel may use unasked."""
+
+    def __init__(self, files: Files, entry_timeout: float, *, revalidate: bool = True, top: int = ROOT) -> None:
+        """Without ``revalidate`` the kernel keeps every name for ``entry_timeout``."""
+        self._files, self._now, self._top = files, files.cache.now, top
+        self._timeout, self._revalidate = entry_timeout, revalidate
+        self._named: dict[tuple[int, bytes], Dentry] = {}
+        """The kernel has these names, expired or not."""
+        self._of: OrderedDict[int, list[Dentry]] = OrderedDict()
+        """This also has names that the kernel has dropped, since a system call may have passed them before."""
+        self._kept: OrderedDict[Dentry, None] = OrderedDict()
+        """These names have had a time-out lately."""
+        self._filled: OrderedDict[int, float] = OrderedDict()
+        """This says when each directory was last seen with an entry."""
+        self._outdated = -math.inf
         self._expiring = trio.Lock()
+        self._client: HoldingClient | None = None
+        self._lease_needed_until = -math.inf
+
+    def at(self, directory: int, name: bytes) -> Dentry | None:
+        return self._named.get((directory, name))
+
+    def of(self, obj: int) -> list[Dentry]:
+        """Return the names of an object, with the latest at the end."""
+        return self._of.get(obj, [])
+
+    def has(self, dentry: Dentry) -> bool:
+        """Return whether the kernel has not dropped a name."""
+        return self.at(dentry.directory, dentry.name) is dentry
+
+    def is_delegated(self, dentry: Dentry) -> bool:
+        return bool(dentry.lease) and dentry.lease == self._files.gathering.lease()
+
+    def has_entries(self, directory: int) -> bool:
+        """Return whether a directory was lately seen with an entry.  An empty one can be removed without a wait."""
+        return self._filled.get(directory, -math.inf) + FILLED_S > self._now()
+
+    def above(self, objects: Iterable[int], is_used: Callable[[Dentry], bool]) -> list[Dentry]:
+        """Return the used names of these objects, of their directories, and so on upwards."""
+        reached, found = list(objects), []
+        for obj in reached:
+            for dentry in self._of.get(obj, ()):
+                if is_used(dentry):
+                    found.append(dentry)
+                    if dentry.directory not in reached:
+                        reached.append(dentry.directory)
+        return found
+
+    def may_be_below(self, directory: int, obj: int) -> bool:
+        """Return False only if all known names of an object lead to the mount's top without that directory."""
+        reached = {obj, *[dentry.directory for dentry in self.above([obj], lambda _: True)]}
+        return directory in reached or self._top not in reached or bool(reached - {self._top} - self._of.keys())
+
+    # --- names that the kernel gets and loses -------------------------------------------------------------------------
+
+    def keep(self, dentry: Dentry, kind: ftype3, thread: int) -> float:
+        """Return the time-out of a name that the kernel is getting.
+
+        Threads outside the mount's pid namespace are all 0, so the mount could not tell which of them to send back
+        from a wrong name.  For them the kernel keeps no name of a file that another client can change.
+        """
+        obj, asked, now = dentry.object, dentry.asked, self._now()
+        until = asked + self._timeout
+        if self._revalidate:
+            if not is_directory(obj) and any(other.until > now - SLACK_S for other in self._of[obj][:-1]):
+                return 0.0
+            if asked + KEPT_S > now and self._keeps_lease_for(obj):
+                until = min(until, now + DELEGATED_S)
+                self._lease_needed_until = max(self._lease_needed_until, until + BELIEF_S)
+            elif self.has_entries(obj) or (kind is ftype3.NF3REG and thread):
+                until = min(until, asked + KEPT_S)
+            else:
+                return 0.0
+        if until <= now or asked < self._outdated:
+            return 0.0
+        self._note_kept(dentry, until + BELIEF_S - KEPT_S)
+        return until - now
+
+    def _note_kept(self, dentry: Dentry, until: float) -> None:
+        kept, now = self._kept, self._now()
+        while kept and next(iter(kept)).until <= now:
+            kept.popitem(last=False)
+        dentry.until = max(dentry.until, until)
+        remember(kept, dentry, None, OBJECTS_MAX)
+
+    def bind(self, directory: int, name: bytes, obj: int, asked: float, lease: bytes = b"") -> Dentry:
+        """Note that the kernel gets a name which held at ``asked``."""
+        dentry = self._named.get((directory, name))
+        if dentry is None or dentry.object != obj:
+            dentry = self._named[directory, name] = Dentry(directory, name, obj)
+        dentry.asked, dentry.lease = max(asked, dentry.asked), lease or dentry.lease
+        remember(self._filled, directory, max(asked, self._filled.get(directory, asked)))
+        others = [other for other in self._of.pop(obj, ()) if other is not dentry]
+        self._of[obj] = [*self._still_needed(others, dentry), dentry] if others else [dentry]
+        while len(self._of) > OBJECTS_MAX and self._forget_oldest():
+            pass
+        return dentry
+
+    def _still_needed(self, others: list[Dentry], new: Dentry) -> list[Dentry]:
+        """Choose among the other names of an object that has just got one."""
+        past = self._now() - SLACK_S
+        if is_directory(new.object):  # the kernel moves its only entry, which can fail between parents
+            for other in others:
+                other.end_by(past + MOVED_S)
+                if other.directory == new.directory:
+                    self._drop(other)
+        others = [other for other in others if self.has(other) or other.used > past]
+        if len(others) >= NAMES_OF_OBJECT_MAX:
+            others.remove(oldest := min(others, key=lambda other: (other.until > past, other.used)))
+            self._drop(oldest)
+        return others
+
+    def _forget_oldest(self) -> bool:
+        obj, dentries = next(iter(self._of.items()))
+        if self._revalidate and any(dentry.used > self._now() - SLACK_S for dentry in dentries):
+            return False
+        for dentry in self._of.pop(obj):
+            self._drop(dentry)
+        return True
+
+    def _drop(self, dentry: Dentry) -> None:
+        if self.has(dentry):
+            del self._named[dentry.directory, dentry.name]
+
+    def refuse(self, directory: int, name: bytes) -> Dentry | None:
+        """Note that a LOOKUP fails.  The kernel then drops the name, which is returned if it had one."""
+        return self._named.pop((directory, name), None)
+
+    def remove(self, directory: int, name: bytes) -> Dentry | None:
+        """Note that this mount has taken a name away, and return what the kernel had there."""
+        if dentry := self._named.pop((directory, name), None):
+            self._of[dentry.object].remove(dentry)
+            if not self._of[dentry.object]:
+                del self._of[dentry.object]
+        return dentry
+
+    def move(self, dentry: Dentry | None, directory: int, name: bytes, obj: int, asked: float) -> None:
+        """Note that this mount has renamed ``obj``.  The kernel moves its entry, even if that is of another object."""
+        if dentry is None or dentry.object == obj:
+            moved = self.bind(directory, name, obj, asked, self._files.gathering.lease_on(obj))
+        else:
+            moved = self.bind(directory, name, dentry.object, -math.inf)
+        self._note_kept(moved, self._now() + BELIEF_S if dentry is None else dentry.until)
+
+    def doubt(self, obj: int) -> None:
+        """Note that nobody knows what an update of this mount has done to an object."""
+        for dentry in self.of(obj):
+            dentry.lease = b""
+        self.void(obj)
+
+    # --- making the kernel let go -------------------------------------------------------------------------------------
 
     def _inode(self, obj: int) -> int:
         return ROOT if obj == self._top else obj
 
     def void(self, obj: int) -> bool:
-        """Have the kernel ask for attributes again before it uses them; whether it knows the object at all."""
-        try:
-            pyfuse3.invalidate_inode(self._inode(obj), attr_only=True)
-        except OSError:
-            return False
-        return True
-
-    def doubt(self, obj: int) -> None:
-        """Nobody knows what an update of this mount has done to an object."""
-        self._places.may_have_changed(obj)
-        self.void(obj)
-
-    def take(self, directory: int, name: bytes, obj: int | None) -> bool:
-        """A LOOKUP is going to fail: whether the kernel has an entry for the name, which it then drops."""
-        place = self._places.find(directory, name, obj) if obj else None
-        if place is None or place.is_dropped:
-            return False
-        place.is_dropped = True
-        return self.void(place.object)
+        """Have the kernel ask for attributes again before it uses them.  Return whether it knows the object."""
+        return void_in_kernel(self._inode(obj))
 
     def may_hold(self, obj: int) -> bool:
-        """Whether the kernel is yet to forget a file without a name.  Outdated names must not delay that."""
-        for place in self._to_drop(obj, lambda _: True):
-            to_kernel.send_soon(drop_name(self._inode(place.directory), place.name))
+        """Return whether the kernel is yet to forget a removed file.  Outdated names must not delay that."""
+        for notification in self._drops(obj, self.of(obj)):
+            to_kernel.send_soon(notification)
         return self.void(obj)
 
     async def make_way(self, directory: int, obj: int) -> None:
-        """Before the kernel hears of a directory that another mount has moved here from a different parent.
+        """Prepare the kernel for a directory that another mount has moved here from a different parent.
 
-        It would have to move its own entry, and gives ESTALE if any rename is under way on this mount.
+        The kernel would have to move its own entry, and gives ESTALE if any rename is under way on this mount.
         """
-        for place in self._to_drop(obj, lambda place: place.directory != directory):
+        for notification in self._drops(obj, [dentry for dentry in self.of(obj) if dentry.directory != directory]):
             with trio.move_on_after(DROP_S):
-                await to_kernel.send(drop_name(self._inode(place.directory), place.name))
+                await to_kernel.send(notification)
+
+    def _drops(self, obj: int, dentries: list[Dentry]) -> list[bytes]:
+        """Spare a name that leads to something else by now, or what is mounted below it would be detached."""
+        hint = self._files.names.object_at
+        dentries = [each for each in dentries if self.has(each) and hint(each.directory, each.name) in (None, obj)]
+        for dentry in dentries:
+            self._drop(dentry)
+        if not dentries or not self.void(obj):
+            return []
+        return [drop_name(self._inode(dentry.directory), dentry.name) for dentry in dentries]
 
     async def expire(self, lease: bytes) -> None:
-        """Have all names asked for again, but those of what is delegated under this lease."""
+        """Have all names asked for again, except those of objects that are delegated under this lease."""
         async with self._expiring:  # or a second caller would return before the first one's names are gone
-            self._names.outdate()
-            places = [place for place in self._places.outdate() if not (lease and place.lease == lease)]
-            names = [expire_name(self._inode(place.directory), place.name) for place in places if _CAN_EXPIRE]
-            for first in range(0, len(names), _NAMES_AT_ONCE):
-                await to_kernel.send(*names[first : first + _NAMES_AT_ONCE])
+            self._files.names.outdate()
+            self._outdated = now = self._now()
+            cached = [each for each in self._kept if _CAN_EXPIRE and each.until > now and self.has(each)]
+            cached = [each for each in cached if not (lease and each.lease == lease)]
+            for first in range(0, len(cached), _NAMES_AT_ONCE):
+                some = cached[first : first + _NAMES_AT_ONCE]
+                await to_kernel.send(*[expire_name(self._inode(dentry.directory), dentry.name) for dentry in some])
+            for dentry in cached:
+                if dentry.asked < now:
+                    dentry.end_by(self._now())
 
-    def _to_drop(self, obj: int, chosen: Callable[[Place], bool]) -> list[Place]:
-        """Not a name that leads to something else by now: what is mounted below that would be detached."""
-        places = [place for place in self._places.of(obj) if not place.is_dropped and chosen(place)]
-        for place in places:
-            place.is_dropped = True
-        if not places or not self.void(obj):
-            return []
-        return [place for place in places if self._names.object_at(place.directory, place.name) in (None, obj)]
+    # --- leases -------------------------------------------------------------------------------------------------------
+
+    def use_leases(self, client: HoldingClient) -> None:
+        """Let the kernel keep delegated names.  Older kernels cannot be made to give them up in time."""
+        if _CAN_EXPIRE:
+            self._client = client
+            client.holder.is_lease_needed = self._is_lease_needed
+
+    def _keeps_lease_for(self, obj: int) -> bool:
+        return self._client is not None and self._client.stays_delegated(obj, DELEGATED_S + BELIEF_S)
+
+    def _is_lease_needed(self) -> bool:
+        """The holder asks this before it returns a lease.  The first question has the kernel's names expired."""
+        left = self._lease_needed_until - self._now()
+        if 0 < left < math.inf:
+            self._lease_needed_until = math.inf
+            trio.lowlevel.spawn_system_task(self._release_lease, left)
+        return left > 0
+
+    async def _release_lease(self, left: float) -> None:
+        assert self._client is not None
+        with trio.move_on_after(left):
+            try:
+                await self.expire(b"")
+            except (OSError, RuntimeError):  # no descriptor or thread is left, so the names must run out
+                await trio.sleep_forever()
+        self._lease_needed_until = -math.inf
+        self._client.look_again()

@@ -9,10 +9,13 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
-from qunfs.fuse_client.ahead import Ahead
-from qunfs.fuse_client.pages import PAGE_BYTES as PAGE_BYTES
-from qunfs.fuse_client.pages import Page, Pages, named, shows_ids
-from qunfs.fuse_client.removals import Removals
+import pyfuse3
+
+from qunfs.fuse_client.binding.attributes import unknown_entry
+from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.prefetch import DOTS, Ahead, Page, Pages, Removals, named, shows_ids
+from qunfs.fuse_client.prefetch import PAGE_BYTES as PAGE_BYTES
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -21,7 +24,7 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import Mark, NameCache
 
 SMALL_BYTES: Final = 4096
-"""What a listing asks for that nobody may want to read on: one that only looks for names, and one after seekdir(3)."""
+"""A listing asks for only so much if it just looks for names, or follows a seekdir(3)."""
 
 
 @dataclass(eq=False, slots=True)
@@ -31,26 +34,25 @@ class OpenDirectory:
     object: int
     credentials: Credentials
     thread: int = 0
-    """Who opened it, and most likely reads it."""
+    """This thread opened the directory, and most likely reads it."""
     verifier: bytes = COOKIE_VERIFIER
     page: tuple[entryplus3, ...] = ()
     eof: bool = False
     asked: float = 0.0
-    """When the page was asked for, by the attribute cache's clock."""
+    """This is when the page was asked for, by the attribute cache's clock."""
     position: dict[int, int] = field(default_factory=dict)
-    """Where in the page the listing goes on after a cookie."""
+    """This says where in the page the listing goes on after a cookie."""
     _: KW_ONLY  # releases differ in the order of the rest
     end: int = 0
-    """The cookie of the last entry that was fetched: who goes on from there reads the directory in its order."""
+    """This is the cookie of the last entry that was fetched.  A reader that goes on from there reads in order."""
     reached: int = 0
-    """The cookie up to which all entries were seen."""
+    """All entries up to this cookie were seen."""
     mark: Mark | None = None
-    """Set if those are knowledge."""
+    """This is set if the name cache believes those entries."""
     first: READDIR3res | None = None
-    """The names of the first page, until the kernel asks for more than it has got at first."""
+    """The names of the first page are kept until the kernel asks for more than it has got at first."""
 
     def drop_page(self) -> None:
-        """The directory changed."""
         self.page, self.position, self.eof = (), {}, False
         self.first = None
 
@@ -68,14 +70,12 @@ class Directories:
         self.removals: Final = Removals(service, files, self.pages, self.ahead)
 
     def open(self, obj: int, credentials: Credentials, thread: int) -> OpenDirectory:
-        """A new listing."""
         directory = OpenDirectory(obj, credentials, thread)
         self._open.setdefault(obj, set()).add(directory)
         self.ahead.opened(obj, credentials)
         return directory
 
     def release(self, directory: OpenDirectory) -> None:
-        """The listing was closed."""
         if directory.first is not None:  # rm looks whether a directory is empty, and then opens it again
             self.ahead.keep(directory.object, directory.credentials, directory.first)
         listings = self._open[directory.object]
@@ -84,13 +84,13 @@ class Directories:
             del self._open[directory.object]
 
     def changed(self, obj: int) -> None:
-        """This mount changed a directory."""
+        """Drop all pages of a directory that this mount has changed."""
         self.ahead.drop(obj)
         for directory in self._open.get(obj, ()):
             directory.drop_page()
 
     async def after(self, directory: OpenDirectory, cookie: int) -> tuple[Sequence[entryplus3], float]:
-        """Some entries after a cookie (0: from the start, as things are now), none at the end; and when asked for."""
+        """Return some entries after a cookie, and when they were asked for.  Cookie 0 reads the directory anew."""
         directory.first = None
         if not cookie and (page := await self.ahead.first_page(directory.object, directory.credentials)):
             self._turn_to(directory, 0, page)
@@ -102,13 +102,13 @@ class Directories:
         return directory.page[index:], directory.asked
 
     async def found_nothing(self, obj: int, credentials: Credentials) -> None:
-        """A lookup in a directory found nothing; so may the next ones, but then without asking."""
+        """List a small directory in which lookups keep finding nothing, so that the next ones need not ask."""
         if not self._names.wants_listing(obj):
             return
         asked = self._files.cache.now()
         result = await self._service.readdir(credentials, obj, 0, COOKIE_VERIFIER, SMALL_BYTES)
         if result.status != nfsstat3.NFS3_OK or not shows_ids(result.dir_attributes, credentials):
-            return  # may be searched but not read, or the other way round by now
+            return  # the user may search it but not read it, or the other way round
         bindings = [(entry.name, entry.fileid) for entry in named(result.entries)]
         mark = self._names.found(result.dir_attributes, bindings, asked)
         if result.eof and mark is not None:
@@ -138,3 +138,24 @@ class Directories:
         directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}
         if cookie:
             directory.position[cookie] = 0
+
+
+class DirectoryReader:
+    """Fills the kernel's buffer with entries and their attributes."""
+
+    def __init__(self, directories: Directories, attributes: AttributeReader, dentries: Dentries) -> None:
+        self._directories, self._attributes, self._dentries = directories, attributes, dentries
+
+    async def readdir(self, listing: OpenDirectory, start_id: int, token: pyfuse3.ReaddirToken) -> None:
+        """Reply with as many entries after the cookie ``start_id`` as fit."""
+        entries, asked = await self._directories.after(listing, start_id)
+        for entry in entries:
+            if (found := entry.name_attributes) is None:
+                shown = unknown_entry(entry.fileid, entry.type)
+            else:
+                shown = self._attributes.entry(*self._attributes.newest(found, asked))
+                if entry.name not in DOTS:
+                    dentry = self._dentries.bind(listing.object, entry.name, entry.fileid, asked)
+                    shown.entry_timeout = self._dentries.keep(dentry, found.type, listing.thread)
+            if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
+                return

@@ -4,12 +4,10 @@
 """
 
 import errno
-from typing import Final
 
 import pyfuse3
 
 from qunfs.fuse_client.binding.attributes import entry_attributes
-from qunfs.fuse_client.places import Places
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -21,15 +19,13 @@ from qunfs.vfs.open_file import OpenFile
 class AttributeReader:
     """Finds attributes for every request that answers with them."""
 
-    def __init__(self, service: MetadataService, files: Files, entry_timeout: float) -> None:
+    def __init__(self, service: MetadataService, files: Files) -> None:
         self._service = service
         self._files = files
-        self._entry_timeout = entry_timeout
         self._cache = files.cache
-        self.places: Final = Places(entry_timeout, files.cache.now)
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
-        """Attributes of an object, not older than the attribute time-out, and when they were asked for."""
+        """Return attributes that are not older than the attribute time-out, and when they were asked for."""
         file = self._files.find(inode)
         if file is not None and file.removed:
             return file.known, self._cache.now()
@@ -46,17 +42,11 @@ class AttributeReader:
         self._files.check_itself(result.status, inode)
         return self.learn(result.obj_attributes, asked), asked
 
-    def entry(self, attributes: fattr3, asked: float, bound: float | None = None) -> pyfuse3.EntryAttributes:
-        """The kernel's entry for an object, with local changes applied and with what is left of both time-outs.
-
-        ``asked``: when the attributes were asked for; ``bound``: when the name was, if not at the same time.
-        """
+    def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
+        """Return the kernel's entry for an object, with local changes and what is left of the attribute time-out."""
         seen = self._files.with_true_use(self._files.seen_here(attributes))
         may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
-        attr_timeout = self._cache.left(asked) if may_keep else 0.0
-        bound = asked if bound is None else bound
-        entry_timeout = bound + self._entry_timeout - self._cache.now() if bound >= self.places.outdated else 0.0
-        return entry_attributes(seen, attr_timeout, entry_timeout if entry_timeout > 0.0 else 0.0)
+        return entry_attributes(seen, self._cache.left(asked) if may_keep else 0.0, entry_timeout)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
         """Cache and return the attributes that came with a reply; raises ESTALE if there were none."""
@@ -66,12 +56,12 @@ class AttributeReader:
         return attributes
 
     def newest(self, attributes: fattr3, asked: float) -> tuple[fattr3, float]:
-        """The cached attributes of the same object if they are fresh, otherwise the given ones."""
+        """Return the cached attributes of the same object if they are fresh, otherwise the given ones."""
         cached = self._cache.fresh(attributes.fileid)
         return (attributes, asked) if cached is None else cached
 
     def is_removed(self, file: OpenFile, status: nfsstat3) -> bool:
-        """Whether an open file was removed; records it if the status shows that another mount has done so."""
+        """Return whether an open file was removed, and record it if the status shows that another mount has done so."""
         if status in GONE and file.handles:
             self._files.removed_elsewhere(file)
         return file.removed

@@ -147,6 +147,8 @@ async def serve(
                     top=top,
                 )
                 await operations.recover()
+                if client is not None:
+                    operations.dentries.use_leases(client)
                 if locks is not None:
                     operations.use_locks(locks)
                 if gauges is not None:

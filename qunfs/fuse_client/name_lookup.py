@@ -1,23 +1,25 @@
 """LOOKUP: where a name becomes an object, from the name cache if that is safe, otherwise from the service."""
 
-import errno
 import logging
 import os
+from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyfuse3
 
+from qunfs.base.recent import remember
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.callers import SUPERUSER
-from qunfs.fuse_client.creating import flags_of_creation
-from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.dentries import KEPT_S, Dentries, Dentry
 from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.paths import Paths
-from qunfs.fuse_client.purposes import Purpose, is_of_new_name, purpose_of
-from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.fuse_client.prefetch import DOTS
+from qunfs.fuse_client.purposes import Purpose, flags_of_creation, is_of_new_name, is_on_the_way, purpose_of
+from qunfs.nfs.beliefs import BELIEVED_TYPES
+from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
@@ -32,7 +34,7 @@ log = logging.getLogger(__name__)
 JUST_NOW_S: Final = 0.01
 """An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
 
-_DOTS: Final = (b".", b"..")
+_WALKED_MAX: Final = 32
 
 
 class LastLookup:
@@ -45,25 +47,34 @@ class LastLookup:
         self._answered = 0.0
 
     def record(self, inode: int, pid: int, asked: float, purpose: Purpose | None = None) -> None:
-        """The attributes of an object were fetched for a process; ``purpose``: that of a LOOKUP."""
+        """Note that attributes were fetched for a thread.  Only a LOOKUP has a ``purpose``."""
         if pid:  # 0 stands for all outside the mount's pid namespace
             self._last, self._purpose, self._answered = (inode, pid, asked), purpose, self._now()
 
     def of_open(self, inode: int, pid: int, *, writes: bool) -> float | None:
-        """When the open that arrives now has asked for its name, if it has.  One that writes must be certain."""
+        """Return when this open has asked for its name, if it has.  A guess is enough only if it does not write."""
         purpose, self._purpose = self._purpose, None
         is_own = purpose is Purpose.OPENS or (purpose is Purpose.UNKNOWN and not writes)
         is_next = self._last[:2] == (inode, pid) and self._now() - self._answered < JUST_NOW_S
         return self._last[2] if is_own and is_next else None
 
     def was_just_now(self, inode: int, pid: int) -> bool:
-        """Whether that request was most likely part of the open(2) that arrives now.
+        """Return whether the latest request was most likely part of the open(2) that arrives now.
 
         An open begins with a LOOKUP or, if the kernel knows the name, with the GETATTR of its permission check.
         If the guess is wrong, the process sees attributes that are at most JUST_NOW_S old.
         """
         last_inode, last_pid, asked = self._last
         return inode == last_inode and pid == last_pid and self._now() - asked < JUST_NOW_S
+
+
+class _Found(NamedTuple):
+    """The object at a name, with the times at which its attributes and the name were asked for."""
+
+    attributes: fattr3
+    asked: float
+    bound: float
+    lease: bytes = b""
 
 
 class NameLookup:
@@ -78,122 +89,160 @@ class NameLookup:
         attributes: AttributeReader,
         last_lookup: LastLookup,
         *,
-        entry_timeout: float,
         revalidate: bool,
     ) -> None:
-        self._paths = paths
-        self._dentries = dentries
-        self._places = attributes.places
-        self._files = files
-        self._directories = directories
-        self._attributes = attributes
-        self._last_lookup = last_lookup
-        self._entry_timeout = entry_timeout
+        self._paths, self._dentries, self._files = paths, dentries, files
+        self._directories, self._attributes, self._last_lookup = directories, attributes, last_lookup
         self._revalidate = revalidate
-        self._cache = files.cache
-        self._names = files.names
+        self._cache, self._names = files.cache, files.names
         self._own = Credentials(os.geteuid(), os.getegid())
+        self._walked: OrderedDict[Dentry, None] = OrderedDict()
+        """These are the directories that were looked up last."""
 
-    def is_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
-        """Whether the copy of a delegated directory settles that a LOOKUP finds nothing."""
+    def is_absent(self, parent: int, name: bytes, credentials: Credentials) -> bool:
+        """Return whether the copy of a delegated directory settles that a LOOKUP finds nothing."""
         hint = self._names.hint(parent, name)
-        if hint or len(name) > NAME_MAX or name in _DOTS:  # a name that was there has to leave the caches
+        if hint or len(name) > NAME_MAX or name in DOTS:  # a name that was there has to leave the caches
             return False
-        if not (self._files.gathering.lacks(parent, name, credentials) and self._paths.is_beyond_doubt(thread, parent)):
+        if not self._files.gathering.lacks(parent, name, credentials):
             return False
         if hint is None:  # a rename to it need not ask
             self._names.learn(parent, name, ABSENT)
+        self._dentries.refuse(parent, name)
         return True
 
-    async def lookup(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> pyfuse3.EntryAttributes:
-        """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has come by a wrong name."""
-        if self._paths.walks_again(thread):
-            try:
-                entry = await self.from_service(parent, name, credentials, thread)
-            except StatusError:
-                self._paths.missed(thread)
-                raise
-            self._paths.arrived(thread, parent, name, entry.st_ino)
-            entry.entry_timeout = 0
+    async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
+        """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has to walk its path again."""
+        paths, dentries, arrival = self._paths, self._dentries, self._cache.now()
+        if dentries.at(parent, name) in paths.leaving and (kept := await self.kept(parent, name)):
+            return kept
+        walks_again = paths.walks_again(thread)
+        try:
+            cached = None if walks_again else await self._cached(parent, name, who, thread)
+            found = cached or await self._from_service(parent, name, who, thread)
+        except StatusError as error:
+            if error.status is nfsstat3.NFS3ERR_NOENT:
+                dentries.refuse(parent, name)
+            if walks_again:
+                paths.arrived(thread, None)
+            raise
+        obj, timeout = found.attributes.fileid, 0.0
+        if name == b"..":
+            return self._attributes.entry(found.attributes, found.asked)
+        await paths.require_not_renamed(parent, name, obj, who, thread, arrival)
+        if is_directory(obj):
+            await dentries.make_way(parent, obj)
+        dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
+        dentry.found = self._cache.now()
+        if walks_again:  # a name that is not cached needs no question, which could fail the last attempt
+            paths.arrived(thread, obj)
         else:
-            cached = self.from_cache(parent, name, credentials, thread)
-            if cached is None and await self._directories.ahead.missed(parent, name, credentials, thread):
-                cached = self.from_cache(parent, name, credentials, thread)
-            entry = cached or await self.from_service(parent, name, credentials, thread)
-        if is_directory(entry.st_ino) and name != b"..":
-            await self._dentries.make_way(parent, entry.st_ino)
-        return entry
+            timeout = dentries.keep(dentry, found.attributes.type, thread)
+        if is_directory(obj):
+            remember(self._walked, dentry, None, _WALKED_MAX)
+        return self._attributes.entry(found.attributes, found.asked, timeout)
 
-    def from_cache(
-        self, parent: int, name: bytes, credentials: Credentials, thread: int
-    ) -> pyfuse3.EntryAttributes | None:
-        """The cached answer, or None if the service must be asked; raises StatusError if the name is absent.
+    async def _cached(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found | None:
+        """Answer from the caches, if need be after a round trip that also serves the next lookups."""
+        dentry, ahead, began = self._dentries.at(parent, name), self._directories.ahead, self._cache.now()
+        found = self._from_cache(parent, name, who, thread, began)
+        if dentry is not None and self._paths.checks:
+            if found is None and self._lacks_only_name(dentry.object, thread):
+                if dentry not in await self._paths.wrong_among(self._way_down(dentry), who):
+                    found = self._from_cache(parent, name, who, thread, began)
+                    if is_directory(dentry.object):
+                        self._last_lookup.record(dentry.object, thread, began, purpose_of(thread))
+            elif found and found.bound + KEPT_S <= began and dentry in self._walked:  # or each stat would look it up
+                ahead.confirm(self._paths, self._way_down(dentry), who)
+        if found is None and await ahead.missed(parent, name, who, thread):
+            found = self._from_cache(parent, name, who, thread, began)
+        return found
+
+    def _lacks_only_name(self, obj: int, thread: int) -> bool:
+        """Return whether the cached attributes will do for a LOOKUP once its name is confirmed."""
+        if is_directory(obj):
+            return self._cache.fresh(obj) is not None
+        return self._cache.newest(obj) is not None and purpose_of(thread) is Purpose.REMOVES
+
+    def _way_down(self, top: Dentry) -> list[Dentry]:
+        """Return a directory's name and those last walked below it, which the kernel will probably ask for next."""
+        way, dentries = [top], self._dentries
+        below = {each.directory: each for each in self._walked if dentries.has(each)}
+        while next_down := below.pop(way[-1].object, None):
+            way.append(next_down)
+        return [each for each in way if each is top or not dentries.is_delegated(each)]
+
+    def _from_cache(self, parent: int, name: bytes, who: Credentials, thread: int, began: float) -> _Found | None:
+        """Return None if the replicas must be asked.  Raises StatusError if the name is absent.
 
         The kernel compares owners without refreshing attributes first.  So expired attributes are not used where they
-        could make it refuse something that the service would allow by now.
+        could make it refuse something that the replicas would allow by now.
         """
-        found = self._names.known(parent, name)
-        if found is None or len(name) > NAME_MAX:
+        known = self._names.known(parent, name)
+        if known is None or len(name) > NAME_MAX:
             return None
-        if found.object == ABSENT:
-            if not self._may_answer_absent(parent, name, credentials, thread):
+        if known.object == ABSENT:
+            if not self._may_answer_absent(parent, name, who, thread):
                 return None
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
-        held = self._cache.newest(found.object)
+        held = self._cache.newest(known.object)
         if held is None:
             return None
         attributes, asked = held
-        if self._cache.left(asked) <= 0 and (found.sticky or not _owns(credentials, attributes)):
+        if self._cache.left(asked) <= 0 and (known.sticky or not _owns(who, attributes)):
             return None
-        if not self._may_answer_present(parent, name, found.object, thread):
-            return None
-        self._places.told(parent, name, found.object, found.asked)
-        return self._attributes.entry(attributes, asked, found.asked)
+        dentry = self._dentries.at(parent, name)
+        if dentry is not None and dentry.object == known.object and self._dentries.is_delegated(dentry):
+            return _Found(attributes, asked, self._cache.now())
+        may_answer = not self._revalidate or known.asked >= began or self._may_answer(attributes, known.asked, thread)
+        return _Found(attributes, asked, known.asked) if may_answer else None
 
-    async def from_service(
-        self, parent: int, name: bytes, credentials: Credentials, thread: int
-    ) -> pyfuse3.EntryAttributes:
-        """Send a LOOKUP and cache what it finds; raises StatusError if it fails."""
+    def _may_answer(self, found: fattr3, bound: float, thread: int) -> bool:
+        """Return whether the caller may go by a name that was confirmed at ``bound``.
+
+        A file's open would have to ask next.  An exclusive creation would fail by a name that is gone, and a rename
+        between two links would be skipped.
+        """
+        purpose = purpose_of(thread)
+        if purpose is Purpose.LOOKS:
+            return True
+        if bound + KEPT_S <= self._cache.now() or found.type not in BELIEVED_TYPES:
+            return False
+        if found.type is ftype3.NF3DIR:
+            may_be_gone = purpose in (Purpose.CLAIMS, Purpose.UNKNOWN) or not self._dentries.has_entries(found.fileid)
+            return not may_be_gone or is_on_the_way(thread)
+        return purpose is Purpose.REMOVES or (purpose is Purpose.RENAMES and found.nlink == 1)
+
+    async def _from_service(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found:
+        """Send a LOOKUP and cache what it finds.  Raises StatusError if it fails."""
         asked, expected = self._cache.now(), self._names.object_at(parent, name)
         lease = self._files.gathering.lease_on(expected) if expected else b""
-        result, came_right = await self._paths.lookup(parent, name, credentials, thread)
-        purpose = purpose_of(thread) if self._revalidate and result.status is nfsstat3.NFS3_OK else None
-        if not came_right and purpose in (None, Purpose.CREATES, Purpose.CLAIMS):  # no later request would tell
-            self._send_back(parent, name, expected, thread)
+        result = await self._paths.lookup(parent, name, who, thread)
         if result.status == nfsstat3.NFS3ERR_NOENT:
             self._directories.ahead.found_nothing(parent)
-            if not self._revalidate or self._creation_flags(parent, credentials, thread):
-                await self._directories.found_nothing(parent, credentials)
+            if not self._revalidate or self._creation_flags(parent, who, thread):
+                await self._directories.found_nothing(parent, who)
             raise StatusError(result.status)
         if result.status == nfsstat3.NFS3ERR_IO:
             log.error("directory %x: %r names an object that is not there: run qunfs fsck", parent, name)
         if result.status in GONE:
-            self._paths.refused(thread, parent)
+            if is_of_new_name(thread):  # the kernel starts over only if the request that makes the name gets ESTALE
+                raise StatusError(nfsstat3.NFS3ERR_NOENT)
+            self._paths.refused(thread)
         self._files.check(result.status, parent)
         attributes = self._attributes.learn(result.obj_attributes, asked)
-        self._last_lookup.record(result.object, thread, asked, purpose)
-        if name != b"..":
-            self._places.told(parent, name, result.object, asked, lease if result.object == expected else b"")
-        return self._attributes.entry(attributes, asked)
-
-    def _send_back(self, parent: int, name: bytes, expected: int | None, thread: int) -> None:
-        """Have the kernel walk its path again, if there is a way."""
-        is_new = is_of_new_name(thread)
-        if is_new:  # the request that makes the name gets ESTALE
-            raise StatusError(nfsstat3.NFS3ERR_NOENT)
-        if is_new is not None:
-            if not self._dentries.take(parent, name, expected):  # otherwise it asks once more before it starts over
-                self._paths.refused(thread, parent)
-            raise pyfuse3.FUSEError(errno.ESTALE)
+        self._last_lookup.record(result.object, thread, asked, purpose_of(thread) if self._revalidate else None)
+        return _Found(attributes, asked, asked, lease if result.object == expected else b"")
 
     @handler
     async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
-        """The subdirectory last seen at a name, if any, for the kernel to keep after an inconclusive lookup.
+        """Return the subdirectory that the kernel has at a name, for a LOOKUP that cannot tell whether it holds.
 
         On an error the kernel would drop the name for all users and detach whatever is mounted below it.  So it gets an
         entry that expires at once, and is made to check the parent's permissions again and refuse the caller itself.
         """
-        obj = self._names.object_at(parent, name)
+        dentry = self._dentries.at(parent, name)
+        obj = self._names.object_at(parent, name) if dentry is None else dentry.object
         if obj is None or not is_directory(obj):
             return None
         try:
@@ -202,18 +251,10 @@ class NameLookup:
         except (StatusError, OperationRefused, OSError):
             return None
         self._dentries.void(parent)
-        return self._attributes.entry(attributes, asked, asked - self._entry_timeout)
-
-    def _may_answer_present(self, parent: int, name: bytes, obj: int, thread: int) -> bool:
-        """Not for an exclusive creation, which would fail by it; nor for an open, which would have to ask next."""
-        if not self._revalidate:
-            return True
-        if self._paths.is_delegated(parent, name, obj) and not self._paths.doubts(thread, parent):
-            return True
-        return purpose_of(thread) is Purpose.LOOKS
+        return self._attributes.entry(attributes, asked)
 
     def _may_answer_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
-        """Whether a name that is cached as absent may be reported so without asking the service.
+        """Return whether a name that is cached as absent may be reported so without asking the service.
 
         Another mount may have created it since, so it is looked up again unless a CREATE follows.  That finds out
         anyway: an exclusive one fails as it must, and after any other the kernel repeats the lookup and opens the file.
@@ -226,7 +267,7 @@ class NameLookup:
         return bool(flags & os.O_EXCL) or (flags != 0 and self._names.hint(parent, name) is None)
 
     def _creation_flags(self, directory: int, credentials: Credentials, thread: int) -> int:
-        """The flags of the open(2) that will send a CREATE if this LOOKUP finds nothing; 0 if none will follow.
+        """Return the flags of the open(2) that will send a CREATE if this LOOKUP finds nothing, or 0.
 
         If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.  So the
         directory's mode must allow creating, even for the superuser, who may lack the capability to override it.
@@ -239,6 +280,6 @@ class NameLookup:
 
 
 def _owns(credentials: Credentials, attributes: fattr3) -> bool:
-    """Whether the caller is the superuser, or owns the object and belongs to its group."""
+    """Return whether the caller is the superuser, or owns the object and belongs to its group."""
     own_groups = (credentials.gid, *credentials.groups)
     return credentials.uid == SUPERUSER.uid or (credentials.uid == attributes.uid and attributes.gid in own_groups)

@@ -20,7 +20,7 @@ from qunfs.vfs.open_file import Handle, OpenFile
 
 
 class Opener:
-    """Methods raise FUSEError(ESTALE) if the kernel has come by a wrong name."""
+    """Its methods raise FUSEError(ESTALE) if the kernel has come by a wrong name."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class Opener:
         has_roots: bool,
         revalidate: bool,
     ) -> None:
-        """``has_roots``: whether an open needs more of a file than the attributes that a LOOKUP brings."""
+        """With ``has_roots`` an open needs more of a file than the attributes that a LOOKUP brings."""
         self._paths, self._files, self._layer = paths, files, layer
         self._last_lookup, self._has_roots, self._revalidate = last_lookup, has_roots, revalidate
 
@@ -46,10 +46,10 @@ class Opener:
             has_attributes = looked_up is not None or self._last_lookup.was_just_now(inode, thread)
             return await self._layer.open(inode, flags, who, has_attributes, truncates=truncates)
         with self._files.using(inode) as file:
-            if not self._has_roots and any(place.object == inode for place in doubts):
-                _require(await self._paths.hold(doubts, who, bring=inode))
+            if not self._has_roots and any(dentry.object == inode for dentry in doubts):
+                await self._paths.confirm(doubts, who, thread, bring=inode)
             else:
-                _require(await self._paths.hold(doubts, who, partial(self._layer.fetch, file, who)))
+                await self._paths.confirm(doubts, who, thread, partial(self._layer.fetch, file, who))
             return await self._layer.open(inode, flags, who, fetched=True, truncates=truncates)
 
     async def truncate(
@@ -59,41 +59,42 @@ class Opener:
         thread: int,
         set_size: Callable[[int | None], Awaitable[pyfuse3.EntryAttributes]],
     ) -> pyfuse3.EntryAttributes:
-        """For O_TRUNC or truncate(2); ``set_size`` takes the ctime that the file must still have, if any.
+        """Serve O_TRUNC or truncate(2).  ``set_size`` takes the ctime that the file must still have, if any.
 
         An OPEN has just asked for the name, which holds while the ctime does.  An empty file has nothing to lose, and
         may be a lock file that has come and gone.
         """
         file, entry = self._files.find(inode), None
         matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
-        if file is not None and (doubts := self._paths.doubts_to_follow(thread, inode)) and is_opening(thread):
-            guards = matters and any(place.object == inode for place in doubts)
+        if file is not None and (doubts := self._paths.doubts(thread, inode, own=inode)) and is_opening(thread):
+            guards = matters and any(dentry.object == inode for dentry in doubts)
             try:
                 entry = await set_size(file.known.ctime if guards else None)
             except StatusError as error:
                 if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
                     raise
         if entry is None:
-            await self._paths.require_own(who, thread, inode)
+            await self._paths.confirm(self._paths.doubts_to_open(thread, inode), who, thread, opens=inode)
             entry = await set_size(None)
         if matters and not entry.st_nlink:
-            self._paths.refused(thread, inode, opens=True)
+            self._paths.refused(thread, inode)
             raise pyfuse3.FUSEError(errno.ESTALE)
         return entry
 
     async def truncate_empty(self, file: OpenFile, who: Credentials) -> None:
-        """O_TRUNC for which the kernel has checked no right: it renews the times and ends a loss, but costs no byte."""
+        """Serve an O_TRUNC for which the kernel has checked no right.  It renews the times, but removes no byte."""
         try:
             if not file.size:
                 await self._layer.truncate(file, sattr3(size=0), who, guard=file.known.ctime)
         except StatusError as error:
             if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:  # then the other change counts as the later one
                 raise
-        _require(not file.size)
+        if file.size:
+            raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def opendir(self, inode: int, who: Credentials, thread: int) -> None:
         looked_up = self._last_lookup.of_open(inode, thread, writes=False)
-        _require(await self._paths.hold(self._paths.doubts_to_open(thread, inode, looked_up), who))
+        await self._paths.confirm(self._paths.doubts_to_open(thread, inode, looked_up), who, thread)
 
     async def readlink(self, service: MetadataService, inode: int, who: Credentials, thread: int) -> bytes:
         target = b""
@@ -108,10 +109,5 @@ class Opener:
                 self._files.accessed(result.symlink_attributes)
             target = result.data
 
-        _require(await self._paths.hold(self._paths.doubts_to_follow(thread, inode), who, read))
+        await self._paths.confirm(self._paths.doubts(thread, inode, own=inode), who, thread, read)
         return target
-
-
-def _require(came_right: bool) -> None:
-    if not came_right:
-        raise pyfuse3.FUSEError(errno.ESTALE)

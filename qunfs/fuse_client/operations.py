@@ -3,10 +3,10 @@
 The handlers pass the work on:
 
 * ``name_lookup``: a name becomes an object
-* ``paths``, ``opening``: whether the names that the kernel has cached still hold
+* ``dentries``, ``paths``, ``opening``: which names the kernel has, and whether they still hold
 * ``namespace_updates``: names are created, removed and renamed
 * ``getattr``, ``setattr``, ``xattrs``: attributes
-* ``readdir``: listings
+* ``directories``: listings
 * ``locks``: record locks and flocks
 * ``descriptors``, ``page_cache``, ``qunfs.vfs.layer``: open files and their contents
 
@@ -29,14 +29,12 @@ import trio
 from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.handlers import Answer, Handlers, T, fuse_error, handler, prompt_handler
 from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
-from qunfs.fuse_client.cache_updates import CacheUpdates, void_in_kernel
 from qunfs.fuse_client.callers import (
     Callers,
     CredentialCache,
     caller_of,
     checked,
     needed_to_open,
-    owner_of_new,
     require_listable,
     to_create,
     to_have,
@@ -46,9 +44,9 @@ from qunfs.fuse_client.callers import (
     to_rename,
     to_set,
 )
-from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.dentries import Dentries, void_in_kernel
 from qunfs.fuse_client.descriptors import Descriptors
-from qunfs.fuse_client.directories import Directories, OpenDirectory
+from qunfs.fuse_client.directories import Directories, DirectoryReader, OpenDirectory
 from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
@@ -56,10 +54,8 @@ from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
 from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
 from qunfs.fuse_client.paths import Paths, retried
-from qunfs.fuse_client.readdir import DirectoryReader
 from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.fuse_client.setattr import AttributeWriter
-from qunfs.fuse_client.unlinking import Unlinking
 from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
@@ -105,7 +101,7 @@ class QunfsOperations(Handlers):
         ``top`` is the directory that is mounted.
         """
         super().__init__()
-        self._service, self._top = service, top
+        self._service = service
         self._gathering = gathering or Gathering()
         self._handles: dict[int, Handle] = {}
         self._listings: dict[int, OpenDirectory] = {}
@@ -139,34 +135,36 @@ class QunfsOperations(Handlers):
             set_id,
             has_roots=replication is not None,
         )
-        self._attributes = attributes = AttributeReader(service, files, entry_timeout)
-        self.paths = Paths(service, files, attributes.places, checks=revalidate and entry_timeout > 0, top=top)
+        self._attributes = attributes = AttributeReader(service, files)
+        self.dentries = dentries = Dentries(files, entry_timeout, revalidate=revalidate, top=top)
+        self.paths = paths = Paths(service, files, dentries, checks=revalidate and entry_timeout > 0)
         self._opener = Opener(
             self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None, revalidate=revalidate
         )
-        self._unlinking = Unlinking(files, self._layer, has_roots=replication is not None)
-        self._dentries = dentries = Dentries(attributes.places, names, top)
-        caches = CacheUpdates(files, directories, dentries)
+        self._namespace = NamespaceUpdates(
+            service,
+            self._layer,
+            files,
+            credentials,
+            attributes,
+            directories,
+            dentries,
+            paths,
+            has_roots=replication is not None,
+        )
+        caches = self._namespace.caches
         self._attribute_writer = AttributeWriter(
             service, files, credentials, attributes, caches, self._layer, self._handles
         )
         self._name_lookup = NameLookup(
-            self.paths,
-            dentries,
-            files,
-            directories,
-            attributes,
-            self._last_lookup,
-            entry_timeout=entry_timeout,
-            revalidate=revalidate,
+            paths, dentries, files, directories, attributes, self._last_lookup, revalidate=revalidate
         )
-        self._namespace = NamespaceUpdates(service, files, credentials, attributes, caches, self.paths)
-        self._directory_reader = DirectoryReader(directories, attributes)
+        self._directory_reader = DirectoryReader(directories, attributes, dentries)
         self._xattrs = ExtendedAttributes(service, files, credentials, caches)
 
     def use_locks(self, locks: FileLocks) -> None:
         """Before mounting, if the service is that of ``locks``."""
-        locks.attach(self._layer, self._files, self._pages, self._dentries.expire)
+        locks.attach(self._layer, self._files, self._pages, self.dentries.expire)
         self.locks = MountLocks(locks, self._handles, self._names)
 
     async def recover(self) -> None:
@@ -186,7 +184,7 @@ class QunfsOperations(Handlers):
 
     async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
         for inode, _ in inode_list:
-            if not (self._files.is_held(inode) and self._dentries.void(inode)):  # it also gives single lookups back
+            if not (self._files.is_held(inode) and self.dentries.void(inode)):  # it also gives single lookups back
                 self._files.forgotten(inode)
                 in_kernel.of.pop(inode, None)
 
@@ -216,8 +214,8 @@ class QunfsOperations(Handlers):
         cached = self._cache.fresh(inode)
         if cached is not None:
             return await self._pages.before_answer(self._attributes.entry(*cached), ctx.pid)
-        for place in self._attributes.places.of(inode)[-1:]:
-            await self.ahead.missed(place.directory, place.name, self._credentials.of(ctx), ctx.pid)
+        for dentry in self.dentries.of(inode)[-1:]:
+            await self.ahead.missed(dentry.directory, dentry.name, self._credentials.of(ctx), ctx.pid)
         began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
         if asked >= began:  # fetched just now, perhaps for the permission check of an open
@@ -251,7 +249,7 @@ class QunfsOperations(Handlers):
 
     async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         try:
-            is_absent = self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx), ctx.pid)
+            is_absent = self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx))
         except Exception as error:
             raise fuse_error("lookup", error) from None
         if is_absent:
@@ -303,8 +301,6 @@ class QunfsOperations(Handlers):
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        await self._layer.commit_mapped()
-        await self._layer.before_naming(self._credentials.of(ctx), inode)
         return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
 
     @handler
@@ -312,15 +308,12 @@ class QunfsOperations(Handlers):
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode, name)
-        await self._directories.removals.before(parent_inode, name, self._credentials.of(ctx), ctx.pid, self.paths)
-        unlink = partial(self._namespace.unlink, parent_inode, name, ctx)
-        await self._unlinking.run(parent_inode, name, self._credentials.of(ctx), unlink)
+        await self._namespace.remove(parent_inode, name, ctx, directory=False)
 
     @handler
     @checked(to_remove)
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._directories.removals.before(parent_inode, name, self._credentials.of(ctx), ctx.pid, self.paths)
-        await self._namespace.rmdir(parent_inode, name, ctx)
+        await self._namespace.remove(parent_inode, name, ctx, directory=True)
 
     @handler
     @checked(to_rename)
@@ -333,13 +326,9 @@ class QunfsOperations(Handlers):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        await self._layer.commit_mapped()
         if self.locks is not None and self.locks.owners:
             await self.locks.before_unlink(parent_inode_new, name_new)
-        source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
-        before = partial(self._layer.before_naming, self._credentials.of(ctx))
-        rename = partial(self._namespace.rename, *source, *target, flags, ctx, before)
-        await self._unlinking.run(*target, self._credentials.of(ctx), rename)
+        await self._namespace.rename((parent_inode_old, name_old), (parent_inode_new, name_new), flags, ctx)
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
@@ -350,31 +339,23 @@ class QunfsOperations(Handlers):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
-        is_last = not flags & os.O_EXCL and self.paths.walks_again(ctx.pid)
-        await self.paths.require(credentials, ctx.pid, parent_inode)
-        await self._layer.commit_mapped()
-        owner = owner_of_new(ctx)
-        if is_last:
-            made, asked, is_new = await self._namespace.create_or_find(parent_inode, name, mode, credentials, owner)
-            if not is_new:
-                return await self._open_instead(parent_inode, name, made, asked, flags, ctx)
-        else:
-            made, asked = await self._namespace.create(parent_inode, name, mode, flags, credentials, owner)
+        made, asked, is_new = await self._namespace.create(parent_inode, name, mode, flags, ctx)
+        if not is_new:
+            return await self._open_instead(made, asked, flags, ctx)
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
         number = self._descriptors.register(handle, ctx.pid, flags, is_new=True)
-        return pyfuse3.FileInfo(fh=number, direct_io=number in self._descriptors.direct), self._attributes.entry(
-            made, asked
-        )
+        entry = self._namespace.entry(parent_inode, name, made, asked, ctx.pid)
+        return pyfuse3.FileInfo(fh=number, direct_io=number in self._descriptors.direct), entry
 
     async def _open_instead(
-        self, parent_inode: int, name: bytes, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
+        self, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         """Another mount was faster.  The kernel takes the file for new, so it checks no mode and truncates nothing."""
         who, needed = self._credentials.of(ctx), needed_to_open(flags)
         if found.size or not (is_superuser(who) or granted(found.mode, found.uid, found.gid, who) & needed == needed):
             raise pyfuse3.FUSEError(errno.ESTALE)
-        self.paths.refused(ctx.pid, parent_inode, opens=True)
-        self.paths.arrived(ctx.pid, parent_inode, name, found.fileid)
+        self.paths.refused(ctx.pid, found.fileid)
+        self.paths.arrived(ctx.pid, found.fileid)
         opened = await self.open(found.fileid, flags & ~os.O_TRUNC, ctx)
         file = self._handles[opened.fh].file
         try:
@@ -383,9 +364,7 @@ class QunfsOperations(Handlers):
         except BaseException:
             await self.release(opened.fh)
             raise
-        entry = self._attributes.entry(file.known, asked)
-        entry.entry_timeout = 0
-        return opened, entry
+        return opened, self._attributes.entry(file.known, asked)
 
     @retried(opens=True)
     @handler
@@ -456,7 +435,7 @@ class QunfsOperations(Handlers):
     @handler
     async def fsyncdir(self, fh: int, datasync: bool) -> None:
         """SQLite's fdatasync, at each transaction, wants only the names."""
-        is_below = partial(self._attributes.places.may_be_below, self._listings[fh].object, self._top)
+        is_below = partial(self.dentries.may_be_below, self._listings[fh].object)
         await (self._gathering.sync() if datasync else self._layer.sync_all(is_below))
 
     @prompt_handler

@@ -76,7 +76,7 @@ class KernelCaches(Kernel):
 
     orders_writes = True
 
-    def __init__(self, void: Callable[[int], None], *, shared: bool = False) -> None:
+    def __init__(self, void: Callable[[int], object], *, shared: bool = False) -> None:
         """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files."""
         self._void, self._shared = void, shared
         self._sizes: OrderedDict[int, Size] = OrderedDict()

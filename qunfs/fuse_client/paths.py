@@ -1,22 +1,19 @@
 """Whether the kernel has come to an object by names that still hold.
 
-It walks a path in its own cache, and tells the mount only where it has arrived.  So the mount asks for the names that
-it has given on the way there.  If one is wrong, the request fails with ESTALE; then the kernel looks every name up
-again and repeats the system call, but only once.  A program that has not used the wrong name, because it starts from
-a descriptor or its working directory, comes to the same object again and is let through.
-
-Most names need no question.  Nobody else renames what is delegated to this mount.  And the directories on the way are
-believed for BELIEF_S, which whoever renames a directory waits out.
+The kernel walks a path in its own cache, and tells the mount only where it has arrived.  So the mount asks for the
+names on the way that it does not believe (``dentries``).  If one is wrong, the request fails with ESTALE.  The kernel
+then looks every name up again and repeats the system call, but only once.
 """
 
 import errno
 import functools
+import math
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, cast
+from typing import Any, Final, NoReturn, ParamSpec, TypeAlias, TypeVar, cast
 
 import pyfuse3
 import trio
@@ -24,12 +21,12 @@ import trio
 from qunfs.base.recent import remember
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
-from qunfs.fuse_client.places import SLACK_S, Place, Places
+from qunfs.fuse_client.dentries import MOVED_S, SLACK_S, Dentries, Dentry
 from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3
-from qunfs.objects.ids import ROOT, is_directory, is_file
+from qunfs.objects.ids import is_directory, is_file
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import GONE
@@ -42,87 +39,67 @@ Job: TypeAlias = Callable[[], Awaitable[object]]
 
 THREADS_MAX: Final = 1024
 
-_CONCLUSIVE: Final = (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
-"""The statuses of a LOOKUP that tell whether the name exists."""
-
 
 @dataclass(slots=True)
 class _Retry:
     """A thread has got ESTALE, and walks its path again.  Nothing tells when that has ended in the kernel."""
 
-    until: float
+    began: float
     call: bytes
-    """Its system call, if that can be seen."""
+    """This is the thread's system call, if /proc shows it."""
     opens: int | None
-    """If it is an open, where it has come by now."""
-    reached: set[int]
-    """If it comes to one of these, it is not by a name that is known to be wrong."""
-    by: dict[int, Place | None] = field(default_factory=dict)
-    """The name by which it has come to each object."""
+    """If the call is an open, this is the object to which it has come by now."""
     found: fattr3 | None = None
-    """What its last LOOKUP has found."""
+    """The thread's last LOOKUP has found this."""
 
-    def may_have_used(self, place: Place) -> bool:
-        return not place.is_wrong and self.by.get(place.object, place) is place
+
+def _horizon(thread: int, retry: _Retry | None, arrival: float) -> float:
+    """Return a time such that a request has come by no name that had expired by then.  Thread 0 may be anybody."""
+    return retry.began if retry is not None and thread else arrival - SLACK_S
 
 
 class Paths:
-    """Methods that check raise FUSEError(ESTALE)."""
+    """Checks the names by which requests have come.  Its methods raise FUSEError(ESTALE) for a wrong one."""
 
-    def __init__(self, service: MetadataService, files: Files, places: Places, *, checks: bool, top: int) -> None:
-        self._service, self._files, self._places = service, files, places
-        self._checks, self._top = checks, top
-        self._now, self._gathering = files.cache.now, files.gathering
+    def __init__(self, service: MetadataService, files: Files, dentries: Dentries, *, checks: bool) -> None:
+        self._service, self._files, self._dentries, self.checks = service, files, dentries, checks
+        self._now = files.cache.now
         self._retries: OrderedDict[int, _Retry] = OrderedDict()
+        self.leaving: Final[set[Dentry]] = set()
+        """This mount is renaming these directories.  Their old names count until the kernel has the answer."""
 
     # --- second attempts ----------------------------------------------------------------------------------------------
 
-    def refused(self, thread: int, *objects: int, opens: bool = False) -> None:
-        """A request gets ESTALE.  Threads outside the mount's pid namespace are all 0, so none is let through."""
-        reached = {*objects, *[place.directory for place in self._places.above(objects)]} if thread else set()
-        retry = _Retry(self._now() + SLACK_S, call_of(thread), objects[0] if opens and thread else None, reached)
-        remember(self._retries, thread, retry, THREADS_MAX)
+    def refused(self, thread: int, opens: int | None = None) -> None:
+        """Note that a thread gets ESTALE.  ``opens`` is the object at which an open has failed."""
+        remember(self._retries, thread, _Retry(self._now(), call_of(thread), opens if thread else None), THREADS_MAX)
 
     def retry_of(self, thread: int) -> _Retry | None:
-        """The second attempt that a thread is in, if any."""
+        """Return the second attempt that a thread is in, if any."""
         retry = self._retries.get(thread)
         if retry is None:
             return None
         call = retry.call and call_of(thread)
-        if retry.until < self._now() or (call and call != retry.call):
+        if retry.began + SLACK_S < self._now() or (call and call != retry.call):
             del self._retries[thread]
             return None
         return retry
 
     def walks_again(self, thread: int) -> bool:
-        """Whether a request belongs to a second attempt, whose LOOKUP must not be answered from a cache."""
         return self.retry_of(thread) is not None
 
-    def arrived(self, thread: int, directory: int, name: bytes, obj: int) -> None:
-        """A LOOKUP of a second attempt has found an object.
-
-        The kernel is not to cache the name.  Whoever comes by it has then looked it up himself, so it needs no question
-        that could fail the last attempt.
-        """
-        if place := self._places.find(directory, name, obj):
-            place.is_cached = False
-        if thread and (retry := self.retry_of(thread)):
-            retry.reached.add(obj)
-            retry.by[obj] = place
-            if retry.opens is not None or purpose_of(thread) is Purpose.OPENS:
-                held = self._files.cache.newest(obj)
-                retry.opens, retry.found = obj, held[0] if held else None
-
-    def missed(self, thread: int) -> None:
-        """It has failed, and that may have been the end."""
-        if retry := self.retry_of(thread):
-            retry.opens = None
+    def arrived(self, thread: int, obj: int | None) -> None:
+        """Note what a LOOKUP of a second attempt has found.  An open of that object needs no further question."""
+        retry = self.retry_of(thread) if thread else None
+        if retry is not None and (obj is None or retry.opens is not None or purpose_of(thread) is Purpose.OPENS):
+            held = self._files.cache.newest(obj) if obj else None
+            retry.opens, retry.found = obj, held[0] if held else None
 
     @handler
     async def outlives(self, retry: _Retry, obj: int, ctx: pyfuse3.RequestContext) -> bool:
-        """A second attempt has got ESTALE: whether it opens an empty file that was removed since its LOOKUP.
+        """Return whether a second attempt has failed because the empty file that it opens was just removed.
 
-        That is then kept like any removed file, as if the open had come a moment earlier.  Lock files come and go so.
+        The file is then kept like any removed file, as if the open had come a moment earlier.  Lock files need this.
         """
         found, files = retry.found, self._files
         if found is None or retry.opens != obj or not is_file(obj):
@@ -138,86 +115,127 @@ class Paths:
 
     # --- what is in doubt ---------------------------------------------------------------------------------------------
 
-    def is_delegated(self, directory: int, name: bytes, obj: int) -> bool:
-        """Whether a name holds for certain."""
-        place = self._places.find(directory, name, obj)
-        return place is not None and bool(place.lease) and place.lease == self._gathering.lease()
+    def doubts(self, thread: int, *objects: int, since: float | None = None, own: int = 0) -> list[Dentry]:
+        """Return the names to ask for on the way to the objects of a request.
 
-    def is_beyond_doubt(self, thread: int, obj: int) -> bool:
-        """Whether a first attempt has come to an object by names that need no question."""
-        return thread not in self._retries and not self.doubts(thread, obj)
-
-    def doubts(self, thread: int, *objects: int, since: float | None = None) -> list[Place]:
-        """The names to ask for, on the way to the objects of a request.
-
-        ``since``: a moment at which its system call had begun; now, if there is no earlier one.
+        ``since`` is a moment at which its system call had begun.  The names of ``own`` count however young they are.
         """
-        if not self._checks:
+        if not self.checks:
             return []
-        places, retry = self._places.above(objects), self.retry_of(thread)
-        if retry is not None and retry.reached.issuperset(objects):
-            places = [place for place in places if retry.may_have_used(place)]
-        else:
-            on_the_way = [*objects, *[place.directory for place in places]]
-            places += [_unknown(obj) for obj in on_the_way if self._places.may_lack(obj) and obj != self._top]
-        if not places:
-            return places
-        lease, believed = self._gathering.lease(), (self._now() if since is None else since) - BELIEF_S
+        retry = self.retry_of(thread)
+        horizon, believed = _horizon(thread, retry, self._now()), (self._now() if since is None else since) - BELIEF_S
+        passed = self._dentries.above(objects, lambda each: (each.until if retry else each.used) > horizon)
         return [
-            place
-            for place in places
-            if place.is_wrong or not (_is_sure(place, lease) or (is_directory(place.object) and place.asked > believed))
+            dentry
+            for dentry in passed
+            if (dentry.asked <= believed or dentry.object == own) and not self._dentries.is_delegated(dentry)
         ]
 
-    def _own_doubts(self, obj: int) -> list[Place]:
-        """The object's own names count whatever their age: it may be gone, or the request may have waited for long."""
-        lease, places = self._gathering.lease(), self._places.of(obj)
-        if is_directory(obj):  # the working directory may be opened at any time
-            places = tuple(place for place in places if place.until > self._now())
-        return [place for place in places if not (place.is_wrong or _is_sure(place, lease))]
-
-    def doubts_to_follow(self, thread: int, obj: int) -> list[Place]:
-        """The same for an object that is about to be used by its name."""
-        if not self._checks:
-            return []
-        doubts, retry = self.doubts(thread, obj), self.retry_of(thread)
-        own = [place for place in self._own_doubts(obj) if place not in doubts]
-        return doubts + [place for place in own if retry is None or retry.may_have_used(place)]
-
-    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None) -> list[Place]:
-        """The same for an open; ``looked_up``: when it has asked for the object's last name itself, if it has."""
-        retry, places = self.retry_of(thread), self._places.of(obj)
+    def doubts_to_open(self, thread: int, obj: int, looked_up: float | None = None) -> list[Dentry]:
+        """Return the doubts of an open, which ends an attempt.  It has asked for its last name at ``looked_up``."""
+        retry, names = self.retry_of(thread), self._dentries.of(obj)
         if retry is not None and retry.opens == obj:
             doubts = []
-        elif looked_up is not None and places:
-            doubts = self.doubts(thread, places[-1].directory, since=looked_up)
+        elif looked_up is not None and names:
+            doubts = self.doubts(thread, names[-1].directory, since=looked_up)
         else:
-            doubts = self.doubts_to_follow(thread, obj)
+            doubts = self.doubts(thread, obj, own=obj)
         self._retries.pop(thread, None)
         return doubts
 
-    # --- asking -------------------------------------------------------------------------------------------------------
+    # --- refusing -----------------------------------------------------------------------------------------------------
 
     async def require(self, who: Credentials, thread: int, *directories: int, source: int = 0) -> None:
-        """Before names change in directories; ``source``: an object that gets one more."""
-        doubts, objects = self.doubts(thread, *directories), directories
-        if source:
-            doubts += [place for place in self.doubts_to_follow(thread, source) if place not in doubts]
-            objects += (source,)
+        """Check the way to directories in which names are to change.  ``source`` is an object that gets a link."""
+        doubts = self.doubts(thread, *directories, source, own=source)
         self._retries.pop(thread, None)
-        if doubts and not await self.hold(doubts, who):
-            self.refused(thread, *objects)
-            raise pyfuse3.FUSEError(errno.ESTALE)
+        if doubts:
+            await self.confirm(doubts, who, thread)
 
-    async def require_own(self, who: Credentials, thread: int, obj: int) -> None:
-        """Before a file is truncated by its name."""
-        doubts = self.doubts_to_open(thread, obj, None)
-        if doubts and not await self.hold(doubts, who):
-            self.refused(thread, obj, opens=True)
-            raise pyfuse3.FUSEError(errno.ESTALE)
+    async def confirm(
+        self, doubts: Sequence[Dentry], who: Credentials, thread: int, *meanwhile: Job, bring: int = 0, opens: int = 0
+    ) -> None:
+        """Ask for names, and send the thread back if one is wrong."""
+        if wrong := await self.wrong_among(doubts, who, *meanwhile, bring=bring):
+            await self._send_back(thread, wrong, opens or None)
 
-    async def lookup(self, directory: int, name: bytes, who: Credentials, thread: int) -> tuple[LOOKUP3res, bool]:
-        """LOOKUP, and whether the names on the way to the directory hold."""
+    async def require_not_renamed(
+        self, directory: int, name: bytes, obj: int, who: Credentials, thread: int, arrival: float
+    ) -> None:
+        """Refuse a LOOKUP that has found an object which the caller may hold under a name that it has lost.
+
+        The kernel would take both names for links of one file.  It would let a rename succeed without sending it.
+        """
+        dentries, retry = self._dentries, self.retry_of(thread)
+        horizon = _horizon(thread, retry, arrival)
+        others = [each for each in dentries.of(obj) if each.used > horizon and not dentries.is_delegated(each)]
+        others = [each for each in others if (each.directory, each.name) != (directory, name)]
+        if is_directory(obj):  # once the kernel has moved its only entry, nobody holds the old name
+            others = [each for each in others if dentries.has(each)]
+        if not others or (retry and retry.opens) or purpose_of(thread) not in (Purpose.RENAMES, Purpose.UNKNOWN):
+            return
+        if not (lost := await self.wrong_among(others, who)):
+            return
+        if (had := dentries.refuse(directory, name)) and dentries.void(had.object):
+            raise pyfuse3.FUSEError(errno.ESTALE)  # the kernel drops its entry and asks again, in the same attempt
+        if not thread:  # the second attempt cannot be recognized, so the lost names must be over for everybody
+            await self._outlast(lost, MOVED_S)
+            for dentry in lost:
+                dentry.end_by(-math.inf)
+        await self._send_back(thread, lost)
+
+    async def _send_back(self, thread: int, wrong: Sequence[Dentry], opens: int | None = None) -> NoReturn:
+        """Have the kernel walk again, once wrong names have expired.  A caller that has not used them then passes."""
+        if thread:
+            await self._outlast(wrong)
+        self.refused(thread, opens)
+        raise pyfuse3.FUSEError(errno.ESTALE)
+
+    async def _outlast(self, dentries: Sequence[Dentry], more_s: float = 0.0) -> None:
+        """Only ``nocto`` and a lease that is just ending let the kernel keep a wrong name for longer."""
+        left = max((dentry.used for dentry in dentries), default=-math.inf) - self._now()
+        await trio.sleep(max(0.0, min(left, BELIEF_S) + more_s))
+        for dentry in dentries:
+            dentry.end_by(self._now())
+
+    # --- asking -------------------------------------------------------------------------------------------------------
+
+    async def wrong_among(
+        self, doubts: Sequence[Dentry], who: Credentials, *meanwhile: Job, bring: int = 0
+    ) -> list[Dentry]:
+        """Ask for names in one round trip.  The attributes of the object ``bring`` come with the answer."""
+        wrong: list[Dentry] = []
+
+        async def ask(dentry: Dentry) -> None:
+            if not await self._holds(dentry, who, dentry.object == bring):
+                wrong.append(dentry)
+
+        await together(*meanwhile, *[partial(ask, dentry) for dentry in doubts])
+        return wrong
+
+    async def _holds(self, dentry: Dentry, who: Credentials, brings: bool) -> bool:
+        files, obj, was_leaving = self._files, dentry.object, dentry in self.leaving
+        asked, lease = self._now(), files.gathering.lease_on(obj)
+        ask = self._service.lookup if brings else self._service.find
+        result = await ask(who, dentry.directory, dentry.name)
+        if result.status is nfsstat3.NFS3ERR_ACCES:  # the caller has a capability, or has not come this way
+            with suppress(OperationRefused):
+                result = await ask(SUPERUSER, dentry.directory, dentry.name)
+        if result.status is nfsstat3.NFS3ERR_ACCES and not brings:
+            return True
+        self._learn(dentry.name, result, asked)
+        if result.object != obj:
+            return was_leaving or dentry in self.leaving
+        dentry.asked, dentry.lease = max(asked, dentry.asked), lease
+        if result.obj_attributes is not None:
+            before = files.cache.newest(obj)
+            files.learn(result.obj_attributes, asked)
+            if before is not None and before[0].ctime != result.obj_attributes.ctime:
+                files.kernel.invalidate(obj)
+        return True
+
+    async def lookup(self, directory: int, name: bytes, who: Credentials, thread: int) -> LOOKUP3res:
+        """Send a LOOKUP.  The way to its directory is asked for in the same round trip, for the next request."""
         results = []
 
         async def ask() -> None:
@@ -225,56 +243,30 @@ class Paths:
             results.append(await self._service.lookup(who, directory, name))
             self._learn(name, results[0], asked)
 
-        came_right = await self.hold(self.doubts(thread, directory), who, ask)
-        if not results:
-            await ask()
-        return results[0], came_right
-
-    async def hold(self, doubts: Sequence[Place], who: Credentials, *meanwhile: Job, bring: int = 0) -> bool:
-        """Whether all names hold.  ``bring``: an object among theirs whose attributes are to come with the answer."""
-        unsure = [place for place in doubts if not place.is_wrong]  # all: one that is left would fail the next attempt
-        jobs = meanwhile if len(unsure) == len(doubts) else ()
-        await together(*jobs, *[partial(self._confirm, place, who, place.object == bring) for place in unsure])
-        return len(unsure) == len(doubts) and not any(place.is_wrong for place in doubts)
-
-    async def _confirm(self, place: Place, who: Credentials, brings: bool) -> None:
-        files, obj = self._files, place.object
-        asked, lease = self._now(), self._gathering.lease_on(obj)
-        ask = self._service.lookup if brings else self._service.find
-        result = await ask(who, place.directory, place.name)
-        if result.status is nfsstat3.NFS3ERR_ACCES:  # the caller has a capability, or has not come this way
-            with suppress(OperationRefused):
-                result = await ask(SUPERUSER, place.directory, place.name)
-        if result.status is nfsstat3.NFS3ERR_ACCES and not brings:
-            return
-        self._learn(place.name, result, asked)
-        if result.object != obj:
-            place.is_wrong = not (place.is_leaving and is_directory(obj))
-            return
-        place.asked, place.lease = max(asked, place.asked), lease
-        if result.obj_attributes is not None:
-            before = files.cache.newest(obj)
-            files.learn(result.obj_attributes, asked)
-            if before is not None and before[0].ctime != result.obj_attributes.ctime:
-                files.kernel.invalidate(obj)
+        await self.wrong_among(self.doubts(thread, directory), who, ask)
+        return results[0]
 
     def _learn(self, name: bytes, result: LOOKUP3res, asked: float) -> None:
-        """Take note of what a LOOKUP says of its directory and name."""
+        """Cache what a LOOKUP says of its directory and its name."""
         self._files.learn(result.dir_attributes, asked)
-        if result.dir_attributes is not None and name != b".." and result.status in _CONCLUSIVE:
+        is_conclusive = result.status in (nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOENT)
+        if result.dir_attributes is not None and name != b".." and is_conclusive:
             self._files.names.found(result.dir_attributes, [(name, result.object)], asked)
 
-
-def _is_sure(place: Place, lease: bytes) -> bool:
-    return not place.is_cached or (bool(lease) and place.lease == lease)
-
-
-def _unknown(obj: int) -> Place:
-    return Place(ROOT, b"", obj, 0.0, 0.0, is_wrong=True)
+    @contextmanager
+    def renaming(self, *names: tuple[int, bytes]) -> Iterator[None]:
+        """Within the block, it may be this mount's own doing that these names are gone."""
+        known = [self._dentries.at(*name) for name in names]
+        directories = {dentry for dentry in known if dentry is not None and is_directory(dentry.object)}
+        self.leaving.update(directories)
+        try:
+            yield
+        finally:
+            self.leaving.difference_update(directories)
 
 
 async def together(*jobs: Job) -> None:
-    """Run the parts of a request at once, in one round trip; raises the error of the first that fails."""
+    """Run the parts of a request at once, in one round trip.  Raise the error of the first that fails."""
     if len(jobs) < 2:
         for job in jobs:
             await job()
@@ -296,7 +288,7 @@ async def together(*jobs: Job) -> None:
 
 
 def retried(*, opens: bool) -> Callable[[Callable[P, Coroutine[Any, Any, T]]], Callable[P, Coroutine[Any, Any, T]]]:
-    """For handlers of an inode and a context that a walk may call: any ESTALE uses up the kernel's second attempt."""
+    """Decorate a handler that a walk may call, so that any ESTALE from it is noted as the start of a second attempt."""
 
     def decorate(body: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         @functools.wraps(body)
@@ -309,7 +301,7 @@ def retried(*, opens: bool) -> Callable[[Callable[P, Coroutine[Any, Any, T]]], C
                 if error.errno != errno.ESTALE:
                     raise
                 if retry is None or not await operations.paths.outlives(retry, inode, context):
-                    operations.paths.refused(context.pid, inode, opens=opens)
+                    operations.paths.refused(context.pid, inode if opens else None)
                     raise
             return await body(*args, **kwargs)
 

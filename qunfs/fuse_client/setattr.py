@@ -8,9 +8,9 @@ import pyfuse3
 
 from qunfs.compat.old_names import attributes_of
 from qunfs.fuse_client.binding.attributes import times_set_to_now
-from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.namespace_updates import CacheUpdates
 from qunfs.fuse_client.set_id import SET_ID
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3, time_how

@@ -6,8 +6,8 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.cache_updates import CacheUpdates
 from qunfs.fuse_client.callers import CredentialCache
+from qunfs.fuse_client.namespace_updates import CacheUpdates
 from qunfs.nfs.service import MetadataService
 from qunfs.vfs.files import Files
 

@@ -28,25 +28,25 @@ from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, wcc_data
 
 NAMES_MAX: Final = 65_536
-"""Names remembered; about 20 MiB.  As many as objects whose attributes are: the kernel wants both."""
+"""So many names are remembered, in about 20 MiB.  The attribute cache is as large, since the kernel wants both."""
 
 REMOVED_MAX: Final = 1024
-"""Names among them that were removed: a lock file's is soon asked for again, but most never are."""
+"""So many of them may be removed names.  A lock file's is soon asked for again, but most never are."""
 
 DIRECTORIES_MAX: Final = 4096
-"""Directories that something may be known of; about 2 MiB.  Of the others only hints are kept."""
+"""So many directories can have known names, in about 2 MiB.  Of the others only hints are kept."""
 
 ABSENT: Final = 0
 """The name was seen to be bound to nothing."""
 
 PATIENCE_MIN: Final = 4
-"""Lookups of a directory that must find nothing before it is worth a listing: there may be no more of them."""
+"""So many lookups must find nothing in a directory before it is worth a listing."""
 
 PATIENCE_MAX: Final = 256
-"""Where the doubling after each listing ends: asking in vain adds little to such a directory's lookups."""
+"""That number doubles after each listing, up to this.  A useless listing then adds little to the lookups."""
 
 EARLY_MAX: Final = 32
-"""Updates of a directory that may wait for one that they overtook; with more it is taken for somebody else's."""
+"""So many updates may wait for one that they overtook.  With more, the missing one counts as another client's."""
 
 _HINT: Final = 0
 """The epoch of bindings that are only hints."""
@@ -119,13 +119,13 @@ class NameCache:
     # --- hints --------------------------------------------------------------------------------------------------------
 
     def learn(self, directory: int, name: bytes, obj: int) -> None:
-        """A name was seen to be bound to this object, nobody knows in which state of the directory."""
+        """Note a binding that was seen in an unknown state of its directory."""
         held, known = self._bound.get((directory, name)), self._directories.get(directory)
         if held is None or known is None or held[1] != known.epoch:
             self._bind(directory, name, obj, _HINT)
 
     def forget(self, directory: int, name: bytes) -> None:
-        """A name may be bound to anything, and so may any other of its directory."""
+        """Forget a name, and make the other names of its directory mere hints."""
         self.drop(directory)
         if held := self._bound.pop((directory, name), None):
             self._unbound((directory, name), held[0])
@@ -166,7 +166,7 @@ class NameCache:
         return Binding(obj, known.asked, known.sticky)
 
     def saw(self, attributes: fattr3, asked: float) -> None:
-        """A directory's attributes came with an answer to what was asked for then."""
+        """Note a directory's attributes, which confirm its names or make them hints."""
         known = self._directories.get(attributes.fileid)
         if known is not None:
             self._confirm(known, attributes, asked)
@@ -199,7 +199,7 @@ class NameCache:
         self._updating[directory] = self._updating.get(directory, 0) + 1
 
     def updated(self, directory: int) -> None:
-        """The answer of an update was dealt with, or there is none to come."""
+        """Note that an update has ended, with or without an answer."""
         left = self._updating[directory] - 1
         if left:
             self._updating[directory] = left
@@ -238,7 +238,7 @@ class NameCache:
         self._outdated = self._now()
 
     def drop(self, directory: int) -> None:
-        """Nothing is known of a directory any more, hints apart."""
+        """Make all names of a directory mere hints."""
         self._directories.pop(directory, None)
 
     # --- listings -----------------------------------------------------------------------------------------------------
@@ -280,7 +280,7 @@ class NameCache:
         return True
 
     def _give_up(self, known: _Directory) -> None:
-        """Updates wait for one that is not this mount's."""
+        """Start a new epoch, because the update that others wait for is not this mount's."""
         self._start_over(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
     def _start_over(self, known: _Directory, update: _Update) -> None:

@@ -26,6 +26,6 @@ if __name__ == "__main__":
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
-        patch("qunfs.fuse_client.pages.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
+        patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
     ):
         main()

@@ -16,7 +16,7 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.fuse_client import ahead, operations, pages, purposes, removals
+from qunfs.fuse_client import operations, prefetch, purposes
 from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.paths import together
 from qunfs.nfs.service import MetadataService
@@ -117,7 +117,7 @@ class Site:
             await self.mount.readdir(handle, shown[-1][2], shown)
             whole = len(shown) > count
         await self.mount.releasedir(handle)
-        return {name: entry for name, entry, _ in shown if name not in pages.DOTS}
+        return {name: entry for name, entry, _ in shown if name not in prefetch.DOTS}
 
     async def list(self, directory, *, whole=True):
         return await self.read(await self.mount.opendir(directory, self.user), whole=whole)
@@ -237,6 +237,7 @@ async def test_names_at_hand_give_no_permission(site, autojump_clock, whose):
 async def test_an_open_goes_by_the_present_name(site, autojump_clock):
     directory = await site.listed_ahead()
     top = (await site.other.lookup(OWNER, ROOT, b"t")).object
+    await site.stat(top, b"d1")  # the listing gives no time-out to a directory that may be empty
     await site.other.rename(OWNER, top, b"d1", top, b"moved")
     with pytest.raises(pyfuse3.FUSEError) as refused:
         await site.list(directory)
@@ -245,7 +246,7 @@ async def test_an_open_goes_by_the_present_name(site, autojump_clock):
 
 
 async def test_names_at_hand_are_bounded(site, autojump_clock, monkeypatch):
-    monkeypatch.setattr(ahead, "NAMES_MAX", 10)
+    monkeypatch.setattr(prefetch, "NAMES_MAX", 10)
     inner = await site.list(await top_of(site, 2, (8,)))
     await site.list(inner[b"d0"].st_ino)
     held = [len(each.names.entries) for each in site.mount.ahead._directories.values()]
@@ -354,7 +355,7 @@ async def test_a_few_removals_ask_for_a_few_other_entries(site, autojump_clock):
     site.core.calls.clear()
     for name in names[:-9:-1]:
         await site.mount.unlink(top, name, site.user)
-    assert site.asked()["attr.getattr"] <= 8 * (1 + removals.ENTRIES_FOR_REMOVAL)
+    assert site.asked()["attr.getattr"] <= 8 * (1 + prefetch.ENTRIES_FOR_REMOVAL)
 
 
 async def test_histories_that_are_held_are_not_fetched_again(site, autojump_clock):

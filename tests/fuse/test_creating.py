@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.fuse_client.creating import flags_of_creation
+from qunfs.fuse_client.purposes import flags_of_creation
 from qunfs.vfs.name_cache import PATIENCE_MIN
 from tests.fuse.conftest import as_user, refused
 

@@ -10,15 +10,15 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.fuse_client.dentries import SLACK_S, Dentries
 from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.paths import Paths
-from qunfs.fuse_client.places import SLACK_S, Places
 from qunfs.fuse_client.purposes import Purpose
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, sattr3
-from qunfs.objects.ids import ROOT
+from qunfs.nfs.types import createmode3, ftype3, sattr3
+from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.attribute_cache import AttributeCache
 from qunfs.vfs.contents import ContentStore
@@ -42,16 +42,24 @@ def store(tmp_path):
         yield made
 
 
-def checking(service, store, **more):
-    places = Places(1.0, trio.current_time, **more)
+def checking(service, store):
     files = Files(store, AttributeCache(1.0, trio.current_time), NameCache())
-    return places, Paths(service, files, places, checks=True, top=ROOT)
+    dentries = Dentries(files, 1.0)
+    return dentries, Paths(service, files, dentries, checks=True)
+
+
+def give(dentries, name, obj, kind=None, thread=THREAD):
+    """Hand the kernel a name in the root, and return its time-out."""
+    kind = kind or (ftype3.NF3DIR if is_directory(obj) else ftype3.NF3REG)
+    if is_directory(obj):
+        dentries.bind(obj, b"entry", 3001, trio.current_time())
+    return dentries.keep(dentries.bind(ROOT, name, obj, trio.current_time()), kind, thread)
 
 
 async def test_renaming_a_directory_outlasts_the_belief_in_its_name(autojump_clock, service, store):
-    places, paths = checking(service, store)
+    dentries, paths = checking(service, store)
     directory = (await service.mkdir(WHO, ROOT, b"cur")).obj
-    places.told(ROOT, b"cur", directory, trio.current_time())
+    give(dentries, b"cur", directory)
     assert not paths.doubts(THREAD, directory)
     await QunfsOperations(service, store).rename(ROOT, b"cur", ROOT, b"old", 0, CONTEXT)
     with pytest.raises(pyfuse3.FUSEError) as raised:
@@ -61,9 +69,9 @@ async def test_renaming_a_directory_outlasts_the_belief_in_its_name(autojump_clo
 
 
 async def test_an_answer_renews_the_belief_until_the_kernel_has_dropped_the_name(autojump_clock, service, store):
-    places, paths = checking(service, store)
+    dentries, paths = checking(service, store)
     directory = (await service.mkdir(WHO, ROOT, b"d")).obj
-    places.told(ROOT, b"d", directory, trio.current_time())
+    give(dentries, b"d", directory)
     await trio.sleep(2 * BELIEF_S)
     assert paths.doubts(THREAD, directory)
     await paths.require(WHO, THREAD, directory)
@@ -72,32 +80,58 @@ async def test_an_answer_renews_the_belief_until_the_kernel_has_dropped_the_name
     assert not paths.doubts(THREAD, directory)
 
 
-async def test_a_name_for_which_there_was_no_room_counts_as_wrong(autojump_clock, service, store):
-    places, paths = checking(service, store, capacity=2)
+async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(
+    autojump_clock, service, store, monkeypatch
+):
+    monkeypatch.setattr("qunfs.fuse_client.dentries.OBJECTS_MAX", 2)
+    dentries, paths = checking(service, store)
     for obj in (2001, 2002, 2003):
-        places.told(ROOT, b"%d" % obj, obj, trio.current_time())
-    assert [place.is_wrong for obj in (2001, 2002) for place in paths.doubts(THREAD, obj)] == [True, False]
+        give(dentries, b"%d" % obj, obj)
+    assert [dentry.name for dentry in paths.doubts_to_open(THREAD, 2001)] == [b"2001"]
     await trio.sleep(2.0 + SLACK_S)
-    assert not paths.doubts(THREAD, 2001)
+    assert not paths.doubts_to_open(THREAD, 2001)
+    give(dentries, b"2004", 2004)
+    assert [obj for obj in range(2001, 2005) if dentries.of(obj)] == [2003, 2004]
+
+
+async def test_the_kernel_keeps_only_names_whose_type_is_certain(autojump_clock, service, store):
+    dentries, _ = checking(service, store)
+    directory = (await service.mkdir(WHO, ROOT, b"d")).obj
+    assert 0 < give(dentries, b"f", 2001) < BELIEF_S
+    assert 0 < give(dentries, b"d", directory, thread=0) < BELIEF_S
+    empty = dentries.bind(ROOT, b"e", (await service.mkdir(WHO, ROOT, b"e")).obj, trio.current_time())
+    assert not dentries.keep(empty, ftype3.NF3DIR, THREAD)
+    assert not give(dentries, b"symlink", 2002, ftype3.NF3LNK)
+    assert not give(dentries, b"hidden", 2003, thread=0)
+
+
+async def test_of_many_links_it_keeps_one_and_that_is_checked(autojump_clock, service, store):
+    dentries, paths = checking(service, store)
+    assert [bool(give(dentries, b"%d" % number, 2001)) for number in range(20)] == [True] + [False] * 19
+    assert [dentry.name for dentry in paths.doubts_to_open(THREAD, 2001)] == [b"0"]
 
 
 @pytest.mark.parametrize("directory", [False, True])
 async def test_no_thread_that_cannot_be_told_from_others_goes_by_a_wrong_name(
     autojump_clock, service, store, directory
 ):
-    places, paths = checking(service, store)
+    dentries, paths = checking(service, store)
     make = service.mkdir(WHO, ROOT, b"f~") if directory else service.create(WHO, ROOT, b"f~", GUARDED, sattr3())
-    obj, require = (await make).obj, paths.require if directory else paths.require_own
-    places.told(ROOT, b"f", obj, trio.current_time())
+    obj = (await make).obj
+
+    def require():
+        return paths.require(WHO, 0, obj) if directory else paths.confirm(paths.doubts_to_open(0, obj), WHO, 0)
+
+    give(dentries, b"f", obj)
     await trio.sleep(2 * BELIEF_S)
     for attempt in range(3):  # of one thread, or of three
         if attempt == 2:
-            places.told(ROOT, b"f~", obj, trio.current_time())
-            paths.arrived(0, ROOT, b"f~", obj)
+            give(dentries, b"f~", obj)
+            paths.arrived(0, obj)
         with pytest.raises(pyfuse3.FUSEError):
-            await require(WHO, 0, obj)
+            await require()
     await trio.sleep(1.0 + SLACK_S)
-    await require(WHO, 0, obj)
+    await require()
 
 
 @pytest.mark.parametrize("thread", [0, THREAD])
@@ -110,8 +144,10 @@ def test_nor_does_it_take_the_lookup_of_another_for_its_own(thread):
 async def test_a_second_attempt_goes_by_what_it_has_looked_up(autojump_clock, service, store):
     operations = QunfsOperations(service, store)
     directories = [(await service.mkdir(WHO, ROOT, name)).obj for name in (b"cur", b"new")]
+    await operations.mkdir(directories[1], b"entry", 0o755, CONTEXT)
+    await trio.sleep(BELIEF_S)
     await operations.lookup(ROOT, b"cur", CONTEXT)
-    operations.paths.refused(THREAD, directories[0])
+    operations.paths.refused(THREAD)
     assert (await operations.lookup(ROOT, b"new", CONTEXT)).entry_timeout == 0
     assert not operations.paths.doubts(THREAD, directories[1], since=math.inf)
     await operations.paths.require(WHO, THREAD, directories[1])
@@ -124,7 +160,7 @@ async def test_only_an_empty_file_outlives_its_removal_even_if_an_older_version_
     operations = QunfsOperations(service, store)
     opened, entry = await operations.create(ROOT, b"f", 0o100644, 0, CONTEXT)
     await service.setattr(WHO, entry.st_ino, sattr3(size=size))
-    operations.paths.refused(THREAD, entry.st_ino, opens=True)
+    operations.paths.refused(THREAD, entry.st_ino)
     retry = operations.paths.retry_of(THREAD)
     retry.found = (await service.getattr(WHO, entry.st_ino)).obj_attributes
     await service.remove(WHO, ROOT, b"f")

@@ -345,7 +345,7 @@ def test_nocto_believes_its_cache(mounter, namespace):
     ("call", "purpose"),
     [
         (f"257 0x1 0x2 {os.O_CREAT | os.O_WRONLY:#x} 0x0", Purpose.OPENS),
-        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", Purpose.CREATES),
+        (f"257 0x1 0x2 {os.O_CREAT | os.O_EXCL:#x} 0x0", Purpose.CLAIMS),
         (f"257 0x1 0x2 {os.O_PATH:#x} 0x0", Purpose.LOOKS),
         ("262 0x1 0x2 0x0 0x0", Purpose.LOOKS),
         ("83 0x1 0x2 0x0 0x0", Purpose.CLAIMS),

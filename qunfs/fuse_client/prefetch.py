@@ -1,0 +1,504 @@
+"""Fetching pages of directories, also ahead of programs that go through a tree (docs/internals/file-layer.md).
+
+Only names are fetched before a program has come to their directory, and they are not believed.  When it comes, one
+round trip brings their attributes and the directory's, whose ctime tells whether the names still hold.
+"""
+
+import math
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import IntEnum
+from functools import partial
+from itertools import islice
+from typing import Final, NamedTuple, TypeGuard
+
+import trio
+
+from qunfs.base.recent import remember
+from qunfs.fuse_client.dentries import Dentry
+from qunfs.fuse_client.paths import Paths, together
+from qunfs.fuse_client.purposes import Purpose, purpose_of
+from qunfs.nfs.beliefs import BELIEF_S
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entry3, entryplus3, fattr3, ftype3, nfsstat3
+from qunfs.objects.permissions import SEARCH, granted
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.files import Files
+from qunfs.vfs.name_cache import Mark
+
+PAGE_BYTES: Final = 65_536
+"""One page takes at most so much.  The kernel reads 4 KiB at a time."""
+
+FAR_S: Final = 0.003
+"""From this round trip on, waiting costs more than queries that may be in vain."""
+
+LATELY_S: Final = 1.0
+"""For so long after a program has asked for something, it is expected to ask the same of the next entries."""
+
+DOTS: Final = (b".", b"..")
+
+DIRECTORIES_MAX: Final = 1024
+NAMES_MAX: Final = 32_768
+"""So many names are kept at hand in all directories, in about 8 MiB."""
+KEPT_S: Final = 10.0
+"""Names that nobody has used by then are not worth a try."""
+
+JOBS_MAX: Final = 64
+"""So many jobs may run in the background."""
+WAIT_S: Final = 1.0
+"""A request waits so long for a job.  Then it asks for itself, and so can be interrupted."""
+
+SUBDIRECTORIES_AT_ONCE: Final = 16
+"""Each directory that a program enters has so many of its subdirectories listed, and as many of its siblings."""
+
+MISSES_MIN: Final = 3
+"""So many entries of a directory are asked for one by one before its names are fetched."""
+ENTRIES_FOR_MISS: Final = 16
+"""Each such query costs about as much processor time as so many entries of a batch."""
+MISSES_LARGE: Final = 32
+LARGE_BYTES: Final = 256 * 1024
+"""After MISSES_LARGE misses, a directory of several pages is listed with the largest answer that replicas give."""
+IN_A_ROW_S: Final = 0.25
+"""Misses that are further apart would outlast the attributes that were fetched for them."""
+
+ENTRIES_MAX: Final = 65_536
+"""So many listed entries are remembered in case they are removed, in about 8 MiB."""
+
+ENTRIES_FOR_REMOVAL: Final = 8
+HISTORIES_AT_ONCE: Final = 256
+"""Each removal in a row pays for the histories of some more entries, up to a message full."""
+
+IN_ORDER_MIN: Final = 8
+"""So many removals must skip no entry before the next entries are taken, which recalls other mounts' leases."""
+TAKEN_AT_ONCE: Final = 32
+TAKEN_ENTRIES_MAX: Final = 400
+"""A larger directory is unlikely to be delegated, and then its entries need not be."""
+
+_NEXT_REMOVAL: Final = 2.5
+"""The next removal begins within so many round trips, since an update takes longer than a query."""
+
+_Attributes = dict[int, fattr3 | None]
+
+
+class Page(NamedTuple):
+    """Entries with their attributes."""
+
+    names: READDIR3res
+    entries: tuple[entryplus3, ...]
+    asked: float
+    """This is when the request was sent that found the names so, by the attribute cache's clock."""
+
+
+class Pages:
+    """Fetches a page in two steps: its names, and then the attributes of their objects."""
+
+    def __init__(self, service: MetadataService, files: Files) -> None:
+        self._service, self._files, self._now = service, files, files.cache.now
+        self.removed_at = -math.inf
+        """This is when a program was last seen to remove one entry after the other."""
+
+    @property
+    def is_far(self) -> bool:
+        return self._service.round_trip_s() >= FAR_S
+
+    async def names(self, who: Credentials, obj: int, cookie: int = 0, size: int = PAGE_BYTES) -> READDIR3res:
+        return await self._service.page(who, obj, cookie, size)
+
+    async def complete(self, who: Credentials, obj: int, names: READDIR3res, asked: float) -> Page:
+        """Add attributes to names that were just fetched."""
+        return _page(obj, names, await self._attributes(who, obj, names), asked)
+
+    async def renew(self, who: Credentials, obj: int, names: READDIR3res) -> Page | None:
+        """Add attributes to names of any age.  Return None if the directory or its permissions have changed."""
+        asked = self._now()
+        attributes = await self._attributes(who, obj, names, obj)
+        then, present = names.dir_attributes, attributes[obj]
+        if then is None or present is None or then.ctime != present.ctime:
+            return None
+        return _page(obj, names, attributes, asked)
+
+    async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
+        service, objects = self._service, [*more, *{entry.fileid for entry in named(names.entries)}]
+        is_removing = self._now() - self.removed_at < LATELY_S and shows_ids(names.dir_attributes, who)
+        lease_on = self._files.gathering.lease_on
+        attributes: _Attributes = {}
+
+        async def ask(some: Sequence[int]) -> None:
+            for_update = is_removing and not all(lease_on(each) or service.can_update(each) for each in some)
+            attributes.update(await service.attributes_of(who, some, for_update=for_update))
+
+        is_split = self.is_far and not lease_on(obj)
+        await together(*[partial(ask, some) for some in (service.batches(objects) if is_split else [objects])])
+        return attributes
+
+    def learn(self, page: Page, who: Credentials) -> Mark | None:
+        """Cache a page, and return what :meth:`NameCache.found` does."""
+        files, directory = self._files, page.names.dir_attributes
+        files.learn(directory, page.asked)
+        for entry in page.entries:
+            files.learn(entry.name_attributes, page.asked)
+        if not shows_ids(directory, who):
+            return None
+        bindings = [(entry.name, entry.fileid) for entry in page.entries if entry.name not in DOTS]
+        return files.names.found(directory, bindings, page.asked)
+
+
+def _page(obj: int, names: READDIR3res, attributes: _Attributes, asked: float) -> Page:
+    attributes[obj] = names.dir_attributes
+    entries = [entryplus3(each, name, at, attributes.get(each), each, kind) for each, name, at, kind in names.entries]
+    return Page(names, tuple(entries), asked)
+
+
+def named(entries: Sequence[entry3]) -> list[entry3]:
+    """Return the entries without ``.`` and ``..``."""
+    return [entry for entry in entries if entry.name not in DOTS]
+
+
+def shows_ids(attributes: fattr3 | None, cred: Credentials) -> TypeGuard[fattr3]:
+    """Return whether a listing shows the ids of its entries, as it does to users who may search the directory."""
+    if attributes is None:
+        return False
+    return cred.uid == 0 or bool(granted(attributes.mode, attributes.uid, attributes.gid, cred) & SEARCH)
+
+
+@dataclass(eq=False, slots=True)
+class _Directory:
+    """What is at hand of a directory, until this mount changes it."""
+
+    who: Credentials
+    began: float
+    names: READDIR3res | None = None
+    """These are the directory's first names."""
+    coming: trio.Event | None = None
+    """This is set when the names that are being fetched have come, or will not."""
+    is_large: bool = False
+    """This says whether more than a page was asked for."""
+    misses: int = 0
+    missed: float = -math.inf
+    scanned: float = -math.inf
+
+    @property
+    def is_listed(self) -> bool:
+        return self.names is not None or self.coming is not None
+
+
+@dataclass(eq=False, slots=True)
+class _Siblings:
+    """The subdirectories in a page that are yet to be listed."""
+
+    who: Credentials
+    unlisted: deque[int]
+
+
+class Ahead:
+    """Fetches names before programs need them.  Nothing happens in the background unless :meth:`run` runs."""
+
+    def __init__(self, service: MetadataService, files: Files, pages: Pages) -> None:
+        self._service, self._files, self._pages = service, files, pages
+        self._now = files.cache.now
+        self._directories: OrderedDict[int, _Directory] = OrderedDict()
+        self._names = 0
+        self._unopened: OrderedDict[int, _Siblings] = OrderedDict()
+        self._scanned = -math.inf
+        self._nursery: trio.Nursery | None = None
+        self._jobs = 0
+        self._confirms = False
+
+    async def run(self) -> None:
+        """Run jobs until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
+
+    def start(self, job: Callable[[], Awaitable[object]]) -> bool:
+        """Begin something that nobody depends on, if there is room."""
+        if self._nursery is None or self._jobs >= JOBS_MAX:
+            return False
+        self._jobs += 1
+        self._nursery.start_soon(self._do, job)
+        return True
+
+    async def _do(self, job: Callable[[], Awaitable[object]]) -> None:
+        with suppress(QunfsError, OSError):  # the latter when a soft mount gives up
+            await job()
+        self._jobs -= 1
+
+    def confirm(self, paths: Paths, dentries: Sequence[Dentry], who: Credentials) -> None:
+        """Ask in the background for directories that a next request will pass, unless that is under way."""
+
+        async def ask() -> None:
+            try:
+                await paths.wrong_among(dentries, who)
+            finally:
+                self._confirms = False
+
+        if dentries and not self._confirms:
+            self._confirms = self.start(ask)
+
+    # --- names at hand ------------------------------------------------------------------------------------------------
+
+    def drop(self, obj: int) -> None:
+        """Forget what is at hand of a directory, and what is on its way."""
+        directory = self._directories.pop(obj, None)
+        if directory is not None and directory.names is not None:
+            self._names -= len(directory.names.entries)
+
+    def keep(self, obj: int, who: Credentials, names: READDIR3res) -> None:
+        """Keep a first page that will probably be wanted again."""
+        if not self._files.gathering.lease_on(obj):
+            self._hold(obj, self._begin(obj, who), names)
+
+    def _find(self, obj: int, who: Credentials) -> _Directory | None:
+        directory = self._directories.get(obj)
+        is_of_use = directory is not None and directory.who == who and self._now() - directory.began < KEPT_S
+        return directory if is_of_use else None
+
+    def _begin(self, obj: int, who: Credentials) -> _Directory:
+        self.drop(obj)
+        if len(self._directories) >= DIRECTORIES_MAX:
+            self.drop(next(iter(self._directories)))
+        directory = self._directories[obj] = _Directory(who, self._now())
+        return directory
+
+    def _hold(self, obj: int, directory: _Directory, names: READDIR3res) -> None:
+        if self._directories.get(obj) is not directory or not shows_ids(names.dir_attributes, directory.who):
+            return
+        self._names += len(names.entries) - (0 if directory.names is None else len(directory.names.entries))
+        directory.names = names
+        while self._names > NAMES_MAX:
+            self.drop(next(iter(self._directories)))
+
+    def _list(self, obj: int, directory: _Directory) -> None:
+        who, coming = directory.who, trio.Event()
+
+        async def fetch() -> None:
+            try:
+                if directory.is_large:
+                    names = await self._service.readdir(who, obj, 0, COOKIE_VERIFIER, LARGE_BYTES)
+                else:
+                    names = await self._pages.names(who, obj)
+                if names.status is nfsstat3.NFS3_OK:
+                    self._hold(obj, directory, names)
+            finally:
+                coming.set()
+
+        if self.start(fetch):
+            directory.coming = coming
+
+    async def _renewed(self, obj: int, directory: _Directory, names: READDIR3res) -> Page | None:
+        """Renew a page, unless this mount changes the directory or gets a lock meanwhile."""
+        page = await self._pages.renew(directory.who, obj, names)
+        if page is None or self._directories.get(obj) is not directory or page.asked < self._files.cache.outdated:
+            self.drop(obj)
+            return None
+        return page
+
+    # --- programs that list -------------------------------------------------------------------------------------------
+
+    def listed(self, who: Credentials, names: READDIR3res, *, walks: bool) -> None:
+        """Note that a program gets these names.  If it ``walks``, it is known to go into subdirectories."""
+        if not self._pages.is_far or not shows_ids(names.dir_attributes, who):
+            return
+        siblings = _Siblings(who, deque(entry.fileid for entry in named(names.entries) if entry.type is ftype3.NF3DIR))
+        for obj in siblings.unlisted:
+            remember(self._unopened, obj, siblings)
+        if walks:
+            self._list_some(siblings)
+
+    def _list_some(self, siblings: _Siblings) -> None:
+        left = SUBDIRECTORIES_AT_ONCE
+        while left and siblings.unlisted and self._jobs < JOBS_MAX:
+            obj = siblings.unlisted.popleft()
+            if obj in self._unopened and self._list_unless_known(obj, siblings.who):
+                left -= 1
+
+    def _list_unless_known(self, obj: int, who: Credentials) -> bool:
+        directory = self._find(obj, who)
+        if self._files.gathering.lease_on(obj) or (directory is not None and directory.is_listed):
+            return False
+        self._list(obj, directory or self._begin(obj, who))
+        return True
+
+    def opened(self, obj: int, who: Credentials) -> None:
+        """A program that opens a subdirectory of what it has listed will probably read it, and its siblings."""
+        siblings = self._unopened.pop(obj, None)
+        if siblings is not None and siblings.who == who:
+            self._list_unless_known(obj, who)
+            self._list_some(siblings)
+
+    async def first_page(self, obj: int, who: Credentials) -> Page | None:
+        """Return the first page if its names are at hand and hold.  This waits for the read: FUSE hides rewinddir."""
+        directory = self._find(obj, who)
+        if directory is None or not directory.is_listed:
+            return None
+        await _until_come(directory)
+        names = directory.names
+        if names is None or directory.is_large:
+            return None
+        self.listed(directory.who, names, walks=True)
+        page = await self._renewed(obj, directory, names)
+        self.drop(obj)
+        return page
+
+    # --- programs that know the names ---------------------------------------------------------------------------------
+
+    async def missed(self, obj: int, name: bytes, who: Credentials, thread: int) -> bool:
+        """Count a miss of the caches, and return whether all entries of the directory were fetched for it.
+
+        Fetching them takes the round trip that the request would have taken.
+        """
+        files, now = self._files, self._now()
+        if not (files.names.is_believed and files.cache.left(now)) or files.gathering.lease_on(obj):
+            return False
+        if purpose_of(thread) is not Purpose.LOOKS:  # an open asks in any case
+            return False
+        directory = self._find(obj, who) or self._begin(obj, who)
+        if files.cache.left(directory.scanned):
+            return False
+        if now - directory.missed > IN_A_ROW_S:
+            goes_on = self._pages.is_far and now - self._scanned < IN_A_ROW_S  # from the last directory to this one
+            directory.misses = MISSES_MIN if goes_on else 0
+        directory.misses += 1
+        directory.missed = now
+        names = directory.names
+        if names is None or not names.eof:
+            if not directory.is_listed and directory.misses >= MISSES_MIN:
+                self._list(obj, directory)
+            elif names is not None and directory.misses >= MISSES_LARGE and not directory.is_large:
+                directory.is_large = True
+                self._list(obj, directory)
+            return False
+        if directory.misses < MISSES_MIN or directory.misses * ENTRIES_FOR_MISS < len(names.entries):
+            return False
+        return any(entry.name == name for entry in names.entries) and await self._scan(obj, directory, names)
+
+    def found_nothing(self, obj: int) -> None:
+        """Take a miss back, because a missing name is looked up every time, whatever is at hand."""
+        directory = self._directories.get(obj)
+        if directory is not None and directory.misses:
+            directory.misses -= 1
+
+    async def _scan(self, obj: int, directory: _Directory, names: READDIR3res) -> bool:
+        directory.scanned = self._now()
+        self.listed(directory.who, names, walks=True)
+        if siblings := self._unopened.get(obj):
+            self._list_some(siblings)
+        page = await self._renewed(obj, directory, names)
+        if page is not None:
+            self._pages.learn(page, directory.who)
+            self._scanned = self._now()
+        return page is not None
+
+
+async def _until_come(directory: _Directory) -> None:
+    if directory.coming is not None and not directory.coming.is_set():
+        with trio.move_on_after(WAIT_S):
+            await directory.coming.wait()
+
+
+class _Asked(IntEnum):
+    NOTHING = 0
+    HISTORIES = 1
+    DELEGATION = 2
+
+
+_Entries = OrderedDict[int, _Asked]
+"""These are the entries that are left in a directory, in the order of its listing."""
+
+
+class Removals:
+    """Asks at once for what the next removals need, when a program removes what it has listed.
+
+    An update must show the histories of its objects, and it can be written back only if they are delegated.
+    """
+
+    def __init__(self, service: MetadataService, files: Files, pages: Pages, ahead: Ahead) -> None:
+        self._service, self._files, self._pages, self._ahead = service, files, pages, ahead
+        self._listed: OrderedDict[int, _Entries] = OrderedDict()
+        self._entries = 0
+        self._last = 0.0
+        self._in_a_row = self._in_order = self._paid = 0
+
+    def listed(self, directory: int, names: READDIR3res, *, is_first: bool) -> None:
+        """Note that a program has got a page."""
+        entries = self._listed.pop(directory, None) or _Entries()
+        self._entries -= len(entries)
+        if is_first:
+            entries.clear()
+        if len(entries) < ENTRIES_MAX - len(names.entries):
+            entries.update((entry.fileid, _Asked.NOTHING) for entry in named(names.entries))
+        self._listed[directory] = entries
+        self._entries += len(entries)
+        while self._entries > ENTRIES_MAX or len(self._listed) > DIRECTORIES_MAX:
+            self._entries -= len(self._listed.popitem(last=False)[1])
+
+    async def before(self, directory: int, name: bytes, who: Credentials, thread: int, paths: Paths) -> None:
+        """Prepare the removal of a name, and of those that will probably follow."""
+        entries = self._listed.get(directory)
+        obj = self._files.names.object_at(directory, name) if entries else None
+        if not entries or obj is None or obj not in entries:
+            return
+        self._count(is_in_order=obj == next(iter(entries)))
+        asked, gathering = entries.pop(obj), self._files.gathering
+        self._entries -= 1
+        if self._in_a_row < 2:
+            return
+        if self._pages.is_far:
+            self._confirm_path(directory, who, thread, paths)
+        if gathering.lease_on(obj) and gathering.lease_on(directory):
+            return
+        if asked < _Asked.DELEGATION and self._takes(directory, entries):
+            objects = [directory, obj, *_next(entries, _Asked.DELEGATION, TAKEN_AT_ONCE)]
+            objects = [each for each in objects if not gathering.lease_on(each)]
+            await self._fetch_histories(objects, who)
+            await together(*[partial(self._service.take, who, each) for each in objects])
+        elif asked < _Asked.HISTORIES and not self._service.can_update(obj):
+            others = _next(entries, _Asked.HISTORIES, self._paid)
+            self._paid -= len(others)
+            await self._fetch_histories([obj, *others], who)
+
+    def _count(self, *, is_in_order: bool) -> None:
+        now = self._files.cache.now()
+        if now - self._last > LATELY_S:
+            self._in_a_row = self._in_order = self._paid = 0
+        self._last = now
+        self._in_a_row += 1
+        self._paid = min(HISTORIES_AT_ONCE - 1, self._paid + ENTRIES_FOR_REMOVAL)
+        self._in_order = self._in_order + 1 if is_in_order else 0
+        if self._in_order > 1:
+            self._pages.removed_at = now
+
+    def _takes(self, directory: int, entries: _Entries) -> bool:
+        """Nearby, taking an entry costs more than gathering its removal saves."""
+        gathering = self._files.gathering
+        if gathering.joins_changes or not self._pages.is_far or self._in_order < IN_ORDER_MIN or not gathering.lease():
+            return False
+        return bool(gathering.lease_on(directory)) or 1 < len(entries) <= TAKEN_ENTRIES_MAX
+
+    async def _fetch_histories(self, objects: list[int], who: Credentials) -> None:
+        service = self._service
+        batches = service.batches(obj for obj in objects if not service.can_update(obj))
+        await together(*[partial(service.attributes_of, who, batch, for_update=True) for batch in batches])
+
+    def _confirm_path(self, directory: int, who: Credentials, thread: int, paths: Paths) -> None:
+        """Ask for the directories on the path beside this removal, if the next one would have to wait for any."""
+        now, round_trip_s = self._files.cache.now(), self._service.round_trip_s()
+        if round_trip_s >= BELIEF_S:
+            return
+        if not paths.doubts(thread, directory, since=now + _NEXT_REMOVAL * round_trip_s):
+            return
+        overdue = paths.doubts(thread, directory)  # the removal itself asks for these
+        doubts = [dentry for dentry in paths.doubts(thread, directory, since=now + BELIEF_S) if dentry not in overdue]
+        self._ahead.confirm(paths, doubts, who)
+
+
+def _next(entries: _Entries, wanted: _Asked, count: int) -> list[int]:
+    """Return the first entries for which ``wanted`` has not been asked, and mark them as asked."""
+    objects = list(islice((obj for obj, asked in entries.items() if asked < wanted), count))
+    entries.update(dict.fromkeys(objects, wanted))
+    return objects
