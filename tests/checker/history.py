@@ -25,7 +25,10 @@ class Call:
     """What it has read, as records.parse gives it."""
     found: str | None = None
     leaves: list[str] = field(default_factory=list)
-    """The state of a counter when it was locked, and after each step of the change."""
+    """The state of a counter when it was locked, and after each step of the change.  A shape's is its type."""
+
+    tried: list[str] = field(default_factory=list)
+    """A claim has tried for these jobs and won its ``records``.  A tally has found these left and those taken."""
 
     @property
     def done(self) -> float:

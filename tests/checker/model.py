@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import combinations, pairwise
 
 from tests.checker.history import Call
-from tests.checker.worker import COUNTERS, LOGS, ORIGIN, head, state
+from tests.checker.worker import COUNTERS, FILE, LOGS, ORIGIN, head, state
 from tests.simulation.oracles import Violation
 
 FIRST_STATE = state(head(0, ORIGIN))
@@ -33,6 +33,10 @@ def judge(calls: Iterable[Call]) -> None:
                 _judge_log(some)
             elif target in COUNTERS:
                 _judge_counter(some)
+            elif target == "jobs":
+                _judge_claims(some)
+            elif target == "shape":
+                _judge_swaps(some)
             else:
                 _judge_saves(some)
         except Violation as violation:
@@ -42,7 +46,7 @@ def judge(calls: Iterable[Call]) -> None:
 def judge_progress(calls: Sequence[Call], excused: Mapping[int, Collection[str]]) -> None:
     """``excused``: by mount, the errors that its fault explains.  Reading what another replaces may give ESTALE."""
     for call in calls:
-        is_overtaken = call.error == "ESTALE" and call.kind in ("read", "load")
+        is_overtaken = call.error == "ESTALE" and call.kind in ("read", "load", "probe")
         if call.error is not None and not is_overtaken:
             require(call.error in excused.get(call.mount, ()), f"{call.target}: no fault explains {call}")
     tried = Counter((call.mount, call.kind) for call in calls)
@@ -122,6 +126,29 @@ def _judge_saves(calls: Sequence[Call]) -> None:
         for save in saves.values():
             if done[seen.name] < save.began and done[save.name] < load.began:
                 raise Violation(f"{load} has {seen}, which {save} had replaced")
+
+
+def _judge_claims(calls: Sequence[Call]) -> None:
+    """Programs rename each job to one and the same name.  Only one of them may be told that it has done so."""
+    claims, tally, winners = _of(calls, "claim"), calls[-1], dict[str, Call]()
+    for claim in _acknowledged(claims, "claim"):
+        for job in claim.records:
+            require(winners.setdefault(job, claim) is claim, f"{job} was won by {winners[job]} and by {claim}")
+        for job in claim.tried:
+            require(job in tally.records and job not in tally.tried, f"{job} has not moved, in spite of {claim}")
+            rivals = [one for one in claims if job in one.tried and one.began < claim.ended]
+            require(any(job in one.records or one.error for one in rivals), f"{claim} has lost {job} to nobody")
+
+
+def _judge_swaps(calls: Sequence[Call]) -> None:
+    """Each probe must have seen a swap that no other had replaced before the probe began."""
+    swaps = [Call(ORIGIN, 0, "swap", "", -math.inf, -math.inf, None, found=FILE), *_of(calls, "swap")]
+    for probe in _acknowledged(calls, "probe"):
+        require(not probe.rest, f"{probe} has {probe.rest}")
+        newest = max(swap.began for swap in swaps if swap.done < probe.began)
+        present = [swap for swap in swaps if swap.began < probe.ended and swap.done >= newest]
+        seen = [swap for swap in present if swap.found == probe.found and probe.records in ([], [swap.name])]
+        require(seen, f"{probe} has found a {probe.found} with {probe.records}, which had not the name then")
 
 
 # --- counters ---------------------------------------------------------------------------------------------------------

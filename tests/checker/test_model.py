@@ -42,6 +42,23 @@ SAVES = calls(
     ("s", "load", 9, 10, has("x")),
     ("t", "load", 11, 12, has("x")),
 )
+CLAIMS = calls(
+    "jobs",
+    ("a", "claim", 1, 4, {"tried": ["j"], **has("j")}),
+    ("b", "claim", 2, 3, {"tried": ["j", "k"], **has("k")}),
+    ("x", "claim", 5, 6, {"tried": ["l"], "error": "ENOTCONN"}),
+    ("c", "claim", 7, 8, {"tried": ["l"]}),
+    ("t", "tally", 9, 10, {"tried": ["m"], **has("jkl")}),
+)
+SWAPS = calls(
+    "shape",
+    ("r", "probe", 1, 2, {"found": "file", "records": ["origin"]}),
+    ("a", "swap", 3, 6, {"found": "directory"}),
+    ("s", "probe", 4, 5, {"found": "file"}),
+    ("t", "probe", 7, 8, {"found": "directory"}),
+    ("b", "swap", 9, 10, {"found": "directory"}),
+    ("u", "probe", 11, 12, {"found": "directory", **has("b")}),
+)
 COUNTS = calls(
     "ledger",
     ("a", "count", 1, 2, {"found": FIRST_STATE, "leaves": ["a1", "a2"]}),
@@ -54,7 +71,7 @@ COUNTS = calls(
 
 
 def test_right_histories_pass():
-    judge([*LOG, *SAVES, *COUNTS])
+    judge([*LOG, *SAVES, *CLAIMS, *SWAPS, *COUNTS])
 
 
 @pytest.mark.parametrize(
@@ -79,6 +96,15 @@ def test_right_histories_pass():
         (SAVES, "r", {"records": ["origin"]}, "which save a .* had replaced"),
         (SAVES, "s", has("b"), None),
         (SAVES, "t", has("b"), "which save x .* had replaced"),
+        (CLAIMS, "b", has("jk"), "j was won by claim a .* and by claim b"),
+        (CLAIMS, "a", has(""), "has lost j to nobody"),
+        (CLAIMS, "t", {"tried": ["k"]}, "k has not moved"),
+        (CLAIMS, "c", has("l"), None),
+        (SWAPS, "s", {"found": "directory"}, None),
+        (SWAPS, "r", {"found": "directory", "records": []}, "has found a directory"),
+        (SWAPS, "t", {"found": "file"}, "has found a file"),
+        (SWAPS, "u", has("a"), "had not the name then"),
+        (SWAPS, "b", {"error": "EIO"}, None),
         (COUNTS, "b", {"found": "a2"}, None),
         (COUNTS, "b", {"found": FIRST_STATE}, "count a .* is lost"),
         (COUNTS, "y", {"error": None}, "count y .* is lost"),

@@ -4,6 +4,7 @@ It works until its input ends, or its mount does.  It imports nothing of qunfs.
 """
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import hashlib
@@ -30,13 +31,24 @@ CHOICES = (
     ("empty", "rotated"),
     *[("count", counter) for counter in (*COUNTERS, "ledger")],
     *[("look", counter) for counter in ("ledger", "guarded", SLOTS[0])],
-    *[("save", "conf"), ("load", "conf")] * 2,
+    *[("save", "conf"), ("load", "conf"), ("claim", "jobs"), ("probe", "shape")] * 2,
+    ("swap", "shape"),
 )
-AUDIT = (*[("read", log) for log in LOGS], *[("look", counter) for counter in COUNTERS], ("load", "conf"))
+AUDIT = (
+    *[("read", log) for log in LOGS],
+    *[("look", counter) for counter in COUNTERS],
+    ("load", "conf"),
+    ("tally", "jobs"),
+    ("probe", "shape"),
+)
 SIZES = (1, 30, 30, 900, 4096, 9000, 70_000)
 LEDGER_BYTES = (300, 20_000, 20_000, 600_000)
 HEAD_BYTES, PAGE_BYTES = 32, 4096
 ORIGIN = "origin"
+FILE, DIRECTORY = "file", "directory"
+AT_FDCWD, RENAME_EXCHANGE = -100, 2
+BELIEF_S = 0.055
+"""For so long after a queued change has arrived, other mounts may go by a directory's old name or a name's old type."""
 DEAD = ("ENOTCONN", "ECONNABORTED")
 
 
@@ -74,6 +86,11 @@ def sync_names():
         os.fsync(fd)
 
 
+def exchange(one, other):
+    if ctypes.CDLL(None, use_errno=True).renameat2(AT_FDCWD, one.encode(), AT_FDCWD, other.encode(), RENAME_EXCHANGE):
+        raise OSError(ctypes.get_errno(), "renameat2")
+
+
 def lock_description(fd, how, length, start):
     kind = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}[how]
     fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0))
@@ -83,7 +100,7 @@ class Worker:
     def __init__(self, mount, seed, history, writes_back):
         self._mount, self._seed, self._history, self._writes_back = mount, seed, history, writes_back
         self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
-        self._numbers, self._kept = count(), {}
+        self._numbers, self._kept, self._jobs = count(), {}, []
 
     def call(self, kind, target):
         """Its error, if any.  Each call has dice of its own, so an error changes no later call."""
@@ -168,6 +185,48 @@ class Worker:
                 os.close(fd)
         os.rename(temporary, name)
 
+    def claim(self, jobs):
+        """Post a job.  Then race for the first one of the last listing and of a new one, as all programs do."""
+        os.close(os.open(f"{jobs}/{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644))
+        earlier, self._jobs = self._jobs[:1], sorted(os.listdir(jobs))
+        tried, won = list(dict.fromkeys(earlier + self._jobs[:1])), []
+        self._tell(tried=tried)
+        self._linger()
+        for job in tried:
+            with contextlib.suppress(FileNotFoundError):
+                os.rename(f"{jobs}/{job}", f"taken/{job}")
+                won.append(job)
+        self._jobs = [job for job in self._jobs if job not in tried]
+        if self._writes_back:
+            sync_names()
+        self._tell(records=won)
+
+    def tally(self, jobs):
+        self._tell(records=os.listdir("taken"), tried=os.listdir(jobs))
+
+    def swap(self, name):
+        """Exchange what has the name for a new file, or for a new directory with a file in it."""
+        kind, spare = self._dice.choice([FILE, DIRECTORY]), f"spare-{self._name}"
+        self._tell(found=kind)
+        if kind == DIRECTORY:
+            os.mkdir(spare)
+        with opened(spare if kind == FILE else f"{spare}/inner", os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
+            self._write(fd, record(self._name, 30))
+        exchange(spare, name)
+        if self._writes_back:
+            sync_names()
+            time.sleep(BELIEF_S)
+
+    def probe(self, name):
+        """Read the name as a file or as a directory.  If it is the other, the kernel alone says so."""
+        kind = self._dice.choice([FILE, DIRECTORY])
+        try:
+            with opened(name if kind == FILE else f"{name}/inner", os.O_RDWR) as fd:
+                records, rest = parse(read_all(fd))
+            self._tell(found=kind, records=records, rest=rest or ("" if records else "nothing"))
+        except (IsADirectoryError, NotADirectoryError) as error:
+            self._tell(found=DIRECTORY if isinstance(error, IsADirectoryError) else FILE)
+
     # --- counters -----------------------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
@@ -225,6 +284,9 @@ def furnish(folder):
     os.chdir(folder)
     first = head(0, ORIGIN)
     files = {"ledger": first, "guarded": first, "slots": first * len(SLOTS), "conf": record(ORIGIN, 1)}
+    files["shape"] = record(ORIGIN, 1)
+    for name in ("jobs", "taken"):
+        os.mkdir(name)
     for name in (*LOGS, "guard", *files):
         Path(name).write_bytes(files.get(name, b""))
     sync_names()
