@@ -8,7 +8,7 @@ from qunfs.fuse_client.binding.handlers import Answer
 from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.binding.requests import Allocate, Copy, Flush, Read, Seek, Write
 from qunfs.fuse_client.locks import MountLocks
-from qunfs.fuse_client.page_cache import KernelPages
+from qunfs.fuse_client.page_cache import KernelPages, reader_of
 from qunfs.fuse_client.set_id import SET_ID, SetIdBits
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.errors import StatusError
@@ -70,7 +70,7 @@ class Descriptors:
     def read(self, request: Read) -> Answer[bytes]:
         handle = self._handles[request.fh]
         if handle.file.replicated is not None:
-            return self._pages.read(handle, request.offset, request.size, request.thread)
+            return self._pages.read(handle, request.offset, request.size, reader_of(request.thread, request.fh))
         self._pages.unpaged.discard(handle.file)
         return self._layer.read(handle, request.offset, request.size)
 

@@ -52,7 +52,7 @@ from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.opening import Opener
-from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
+from qunfs.fuse_client.page_cache import KernelCaches, KernelPages, reader_of
 from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.set_id import SetIdBits
 from qunfs.fuse_client.setattr import AttributeWriter
@@ -96,9 +96,9 @@ class QunfsOperations(Handlers):
         noatime: bool = False,
         top: int = ROOT,
     ) -> None:
-        """Time-outs in seconds; ``revalidate``: whether opens, and lookups of absent names, ask the service again.
+        """Time-outs are in seconds, and ``top`` is the directory that is mounted.
 
-        ``top`` is the directory that is mounted.
+        With ``revalidate``, opens and lookups of absent names ask the service again.
         """
         super().__init__()
         self._service = service
@@ -107,9 +107,9 @@ class QunfsOperations(Handlers):
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
         self.started: Final = trio.Event()
-        """Set when the kernel has begun to talk to the file system."""
+        """This is set when the kernel has begun to talk to the file system."""
         self.locks: MountLocks | None = None
-        """Without one the kernel keeps locks to itself."""
+        """If this is None, the kernel keeps locks to itself."""
 
         self._credentials = credentials = CredentialCache()
         self._cache = AttributeCache(attr_timeout)
@@ -163,12 +163,12 @@ class QunfsOperations(Handlers):
         self._xattrs = ExtendedAttributes(service, files, credentials, caches)
 
     def use_locks(self, locks: FileLocks) -> None:
-        """Before mounting, if the service is that of ``locks``."""
+        """Serve locks across mounts.  Call this before mounting, if the service is that of ``locks``."""
         locks.attach(self._layer, self._files, self._pages, self.dentries.expire)
         self.locks = MountLocks(locks, self._handles, self._names)
 
     async def recover(self) -> None:
-        """Before mounting."""
+        """Mark the files whose writes died with the last mount.  Call this before mounting."""
         await self._layer.recover()
 
     def init(self) -> None:
@@ -178,7 +178,7 @@ class QunfsOperations(Handlers):
         return len(self._handles)
 
     async def close(self) -> None:
-        """Report the writes to files that are still open."""
+        """Commit the writes to files that are still open."""
         self._files.forget_all()
         await self._layer.close()
 
@@ -199,28 +199,28 @@ class QunfsOperations(Handlers):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
-    async def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """The kernel asks for a directory again after each change of its names."""
         try:
             if is_directory(inode) and (cached := self._cache.fresh(inode)):
                 return self._attributes.entry(*cached)
-            return await self._getattr(inode, ctx)
+            return await self._getattr(inode, reader_of(ctx.pid, fh), ctx)
         except Exception as error:
             raise fuse_error("getattr", error) from None
 
     @retried(opens=False)
     @handler
-    async def _getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def _getattr(self, inode: int, reader: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         cached = self._cache.fresh(inode)
         if cached is not None:
-            return await self._pages.before_answer(self._attributes.entry(*cached), ctx.pid)
+            return await self._pages.before_answer(self._attributes.entry(*cached), reader)
         for dentry in self.dentries.of(inode)[-1:]:
             await self.ahead.missed(dentry.directory, dentry.name, self._credentials.of(ctx), ctx.pid)
         began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
         if asked >= began:  # fetched just now, perhaps for the permission check of an open
             self._last_lookup.record(inode, ctx.pid, asked)
-        return await self._pages.before_answer(self._attributes.entry(attributes, asked), ctx.pid)
+        return await self._pages.before_answer(self._attributes.entry(attributes, asked), reader)
 
     @handler
     @checked(to_set)
@@ -484,5 +484,5 @@ class QunfsOperations(Handlers):
         file, thread = self._handles[request.fh].file, request.context.pid
         self._pages.returned(file, thread)
         result = await locking
-        self._pages.goes_on(file, thread)
+        self._pages.goes_on(file, reader_of(thread, request.fh))
         return result

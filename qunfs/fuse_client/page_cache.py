@@ -197,6 +197,11 @@ class KernelCaches(Kernel):
             self._paged[obj] = version
 
 
+def reader_of(thread: int, fh: int) -> int:
+    """Return what :class:`KernelPages` takes for a request's thread.  A hidden one is known by its open file."""
+    return thread or -fh
+
+
 class KernelPages:
     """Serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
 

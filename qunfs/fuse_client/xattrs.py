@@ -12,7 +12,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.vfs.files import Files
 
 _XATTR_SPACES: Final = (b"user.", b"trusted.")
-"""Namespaces that reach the service.  The kernel asks for security.capability at every write(2)."""
+"""Only these namespaces reach the service.  The kernel asks for security.capability at every write(2)."""
 
 
 def require_served(name: bytes) -> None:

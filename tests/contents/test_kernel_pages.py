@@ -15,6 +15,7 @@ from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.binding.requests import Write
 from qunfs.fuse_client.page_cache import KernelPages
+from qunfs.fuse_client.page_cache import reader_of as thread_of
 from qunfs.vfs import commits, replicated
 from tests.contents.conftest import ALICE
 
@@ -82,15 +83,15 @@ async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mou
     assert await pages.read(reader, 0, 4096) == b"x"
 
 
-async def shortened_under(mount, one):
-    """A handle of thread 7, which has just got a lock.  The kernel still has the size from before."""
+async def shortened_under(mount, one, thread=7):
+    """A handle of a thread that has just got a lock.  The kernel still has the size from before."""
     obj, _, pages = await reader_of(one)
     handle = await one.open(obj)
     one.kernel.answered(obj, 3, one.files.find)
     await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
     await one.io.know(handle.file, ALICE)
     await pages.refresh(handle.file)
-    pages.goes_on(handle.file, 7)
+    pages.goes_on(handle.file, thread)
     return handle, pages
 
 
@@ -119,15 +120,16 @@ async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mou
     assert await answer_getattr(one, pages, file, 7)
 
 
-async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(mount, told):
+@pytest.mark.parametrize("caller", [thread_of(7, 1), thread_of(0, 1)], ids=["seen", "hidden"])
+async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(mount, told, caller):
     one = mount()
-    handle, pages = await shortened_under(mount, one)
-    await answer_getattr(one, pages, handle.file, 7)
+    handle, pages = await shortened_under(mount, one, caller)
+    await answer_getattr(one, pages, handle.file, caller)
     await pages.read(await one.open(handle.file.object), 0, 1)
     await pages.write_back(handle.file)
     with pytest.raises(pyfuse3.FUSEError):
-        await pages.read(handle, 0, 4096, 7)
-    assert await pages.read(handle, 0, 4096, 7) == b"x"
+        await pages.read(handle, 0, 4096, caller)
+    assert await pages.read(handle, 0, 4096, caller) == b"x"
 
 
 @pytest.mark.parametrize("cause", ["memory", "reader"])

@@ -184,6 +184,10 @@ class Handlers(pyfuse3.Operations, ABC):
     """Adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
 
     @abstractmethod
+    def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        """Return an object's attributes.  ``fh`` is the open file whose read or write needs them, or 0."""
+
+    @abstractmethod
     def on_read(self, request: Read) -> Answer[bytes]:
         """Return the bytes.  Fewer than were asked for mean the end of the file."""
 
@@ -230,6 +234,9 @@ class Handlers(pyfuse3.Operations, ABC):
         """Set an extended attribute.  The flags are XATTR_CREATE, XATTR_REPLACE or 0."""
 
     # --- what pyfuse3 calls -------------------------------------------------------------------------------------------
+
+    def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        return self.on_getattr(inode, current.fh, ctx)
 
     def read(self, fh: int, off: int, size: int) -> Answer[bytes]:
         return self.on_read(Read(fh, current.thread, off, size))

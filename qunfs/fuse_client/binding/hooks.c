@@ -54,7 +54,7 @@ static void note(fuse_req_t req)
 #define LIST(...) __VA_ARGS__
 #define KNOWN(X) \
     X(lookup, (const char *name), (name), ) \
-    X(getattr, (info fi), (fi), ) \
+    X(getattr, (info fi), (fi), current->fh = fi ? fi->fh : 0) \
     X(setattr, (struct stat *attr, int to_set, info fi), (attr, to_set, fi), attr->st_nlink = to_set) \
     X(mknod, (const char *name, mode_t mode, dev_t rdev), (name, mode, rdev), ) \
     X(mkdir, (const char *name, mode_t mode), (name, mode), ) \

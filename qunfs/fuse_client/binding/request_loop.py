@@ -24,23 +24,23 @@ from qunfs.driver import busy_polling
 from qunfs.driver.run_queue import run_queue
 
 TURN_S: Final = 0.01
-"""How long trio may be kept waiting: its timers here are of 50 ms and more."""
+"""How long trio may be kept waiting.  Its timers here are several times as long."""
 
 IDLE_S: Final = 0.001
 """How long to wait for a next request before trio does it: programs in a loop make theirs sooner."""
 
 AWAKE_S: Final = 0.0001
-"""How much of that without sleeping: what most programs need between two requests."""
+"""For so long that wait does not sleep.  Most programs need no more between two requests."""
 
 TICK_S: Final = 0.05
 """How long a read may find nothing to read."""
 
 _NEXT_READER: Final = 1
-"""The one runnable task that does not count: pyfuse3's next reader, woken when this one gave up the lock."""
+"""One runnable task does not count: pyfuse3's next reader, which was woken when this one gave up the lock."""
 
 
 class ReadLock:
-    """A lock that whoever gives it up may take again before the task that was woken gets to it."""
+    """The task that gives this lock up may take it again before the task that was woken gets to it."""
 
     def __init__(self) -> None:
         self._held = False
@@ -59,20 +59,20 @@ class ReadLock:
 
 
 class Ticks:
-    """Signals that interrupt pyfuse3 when it reads what is not there any more, and holds up the whole process.
+    """Sends signals that interrupt pyfuse3 if it reads a request that has gone.  That read would hold up the process.
 
-    The kernel takes a request back when the program is killed that made it, be it between the wait and the read.
+    The kernel takes a request back when its program is killed, even between the wait and the read.
     A few signals a second come as long as there are requests, and one or two more.
     """
 
     def __init__(self) -> None:
-        """To be made in the main thread, whose signals they are."""
+        """Only the main thread may make this, since it gets the signals."""
         self._running = self._needed = False
         signal.signal(signal.SIGALRM, self._tick)
         atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)  # later a signal would end the process
 
     def read_follows(self) -> None:
-        """Somebody is about to read."""
+        """Keep the signals coming, because pyfuse3 is about to read."""
         self._needed = True
         if not self._running:
             self._running = True
@@ -86,7 +86,7 @@ class Ticks:
 
 
 class RequestWait:
-    """Waits for requests; ``other``: a descriptor that has precedence, if any."""
+    """Waits for requests.  The descriptor ``other``, if there is one, has precedence."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class RequestWait:
     ) -> None:
         """``serve_other`` deals with that descriptor at once, and says False if that takes trio.
 
-        ``blocks``: the descriptor of the connections to the block servers, which always takes trio.
+        ``blocks`` is the descriptor of the connections to the block servers, which always takes trio.
         """
         self._serve_other = serve_other
         self._other = other
@@ -106,7 +106,7 @@ class RequestWait:
         self._polls: dict[int, select.poll] = {}
         self._turn_ends = 0.0
         self._last: trio.lowlevel.Task | None = None
-        """Who came last, if trio has not been waited in since."""
+        """This task has waited last, unless trio has run since."""
 
     def _poll_of(self, fd: int) -> select.poll:
         ready = self._polls.get(fd)
@@ -149,7 +149,7 @@ def _nothing_else_to_do() -> bool:
 
 
 def enable(other: int | None, serve_other: Callable[[], bool] = bool, blocks: int | None = None) -> None:
-    """Have pyfuse3 wait so from now on in this process; for the main thread."""
+    """Have pyfuse3 wait in this way from now on.  Only the main thread may call this."""
     wait = RequestWait(other, Ticks(), serve_other, blocks)
     lowlevel = SimpleNamespace(
         current_trio_token=trio.lowlevel.current_trio_token,
