@@ -55,7 +55,7 @@ class Probes:
         probe = self._probes[claim.name]
         if probe.number:
             return False
-        if not request.waits or lock_in_the_way(claim.held, request.lock.span) is None:
+        if not request.waits or (claim.is_exact and lock_in_the_way(claim.held, request.lock.span) is None):
             return not is_confirmed(claim, request)
         return not claim.is_exact or now >= probe.alive + ASK_AGAIN_S
 

@@ -8,7 +8,7 @@ from qunfs.locks.errors import NoLocks
 from qunfs.locks.probes import Probes, is_confirmed
 from qunfs.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
 from qunfs.locks.table import Request, Table
-from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 
 _FULL: Final = f"too many mounts and servers lock one file: at most {CLIENT_CLAIMS_MAX} of one client can"
 _TOO_MANY: Final = f"a file that others lock too can have {HELD_MAX} locked ranges here"
@@ -42,9 +42,12 @@ class Rivals:
         return bool(blockers) and not any(lock_in_the_way(claim.held, request.lock.span) for claim in blockers)
 
     def ask_anew(self, spans: Sequence[Span]) -> None:
-        """These spans are about to be wanted.  A rough claim has given its earlier answers without knowing them."""
+        """Forget the answers about spans that are about to be wanted.
+
+        A claim has given those without knowing the spans, and may have become rough since it was last seen.
+        """
         for request in self._table.requests:
-            if request.lock.span in spans and self.is_unclear(request):
+            if request.lock.span in spans and not self.leave_no_room:
                 request.questions.clear()
 
     def judge(self, request: Request, own: Claim | None) -> None:
@@ -59,11 +62,19 @@ class Rivals:
         elif obstacle is not None and not request.waits:
             self._table.end(request, _as_lock(request.lock.obj, obstacle))
         elif blockers and obstacle is None and len(confirmed) == len(blockers):
-            self._table.end(request, error=NoLocks(_TOO_ROUGH))
+            if not self._may_become_clear(request, own):
+                self._table.end(request, error=NoLocks(_TOO_ROUGH))
         elif not blockers and request.is_test:
             self._table.end(request)
         elif not blockers and own is not None and span in own.wanted:
             self._table.end(request, error=NoLocks(_TOO_MANY))
+
+    def _may_become_clear(self, request: Request, own: Claim | None) -> bool:
+        """Return whether rough claims have yet to be shown a request's span, or are too busy to tell its waiter."""
+        wanted = () if own is None else own.wanted
+        if request.lock.span not in wanted and len(wanted) < WANTED_MAX and not self.leave_no_room:
+            return True
+        return request.waits and not all(claim.is_exact for claim in self.blocking(request))
 
 
 def _as_lock(obj: int, span: Span) -> Lock:

@@ -6,7 +6,12 @@ import random
 import pytest
 import trio
 
+from qunfs.locks.claims import Claim
+from qunfs.locks.keeper import BUSY_S
+from qunfs.locks.probes import EVASIONS_MAX
 from qunfs.locks.ranges import EVERYTHING, Kind, Span, covers, in_the_way, outline
+from qunfs.locks.rivals import Rivals
+from qunfs.locks.table import Request, Table
 from qunfs.objects.locks import HELD_MAX
 from tests.contents.conftest import ALICE
 from tests.locks.conftest import fails, lock
@@ -57,6 +62,44 @@ async def test_a_test_gets_the_true_answer(site, clock, first):
     for at in (first, 200, 201):
         obstacle = await b.locker.test(byte(obj, at), ALICE).outcome()
         assert (obstacle and (obstacle.start, obstacle.end)) == (None if at % 2 else (at, at + 1))
+
+
+async def test_a_waiter_that_was_held_up_by_its_own_locker_meanwhile_goes_on_waiting(site, clock):
+    a, b = site(), site()
+    obj = await lock_even_bytes(a)
+    waiter = b.locker.request(lock(obj, 1, 100, 102), ALICE, wait=True)
+    assert not await waiter.wait(2)
+    assert await b.take(byte(obj, 101, 2))
+    await trio.sleep(0.5)
+    a.locker.unlock(byte(obj, 300))  # The holder sees that nobody wants the span, and no longer shows its lock.
+    a.locker.keepers[obj].ring()
+    await trio.sleep(0.5)
+    b.locker.unlock(byte(obj, 101, 2))
+    assert not await waiter.wait(2)
+    a.locker.unlock(byte(obj, 100))
+    assert await waiter.outcome() is None
+
+
+async def test_a_waiter_outlasts_a_long_commit_of_a_rough_claim(site, clock, monkeypatch):
+    async def settle(*_):
+        await trio.sleep(3 * EVASIONS_MAX * BUSY_S)
+
+    a, b = site(), site()
+    obj = await lock_even_bytes(a)
+    assert await b.take(byte(obj, 1))
+    monkeypatch.setattr(a.locks, "settle", settle)
+    assert await b.take(byte(obj, 101), wait=True)
+
+
+def test_a_test_is_not_refused_before_a_rough_claim_was_shown_its_span():
+    table = Table()
+    rivals, request = Rivals(table), Request(byte(1, 101), ALICE, trio.Event(), is_test=True, questions={b"a": 1})
+    table.requests.append(request)
+    rivals.saw([Claim(b"a", 1, 1, True, "", (lock(1).span.roughened(),), (), ())], 0)
+    rivals.judge(request, None)
+    assert not request.is_done
+    rivals.judge(request, Claim(b"b", 0, 0, True, "", (), (request.lock.span,), ()))
+    assert request.error.errno == errno.ENOLCK
 
 
 async def test_shared_ranges_and_the_other_kind_stay_open(site, clock):
