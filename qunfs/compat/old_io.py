@@ -152,6 +152,13 @@ class FileIO:
     async def sync(self, file: OpenFile) -> None:
         with _old_errors():
             await self._layer.commit(file, durable=True)
+            self._tell_loss(file)
+
+    def _tell_loss(self, file: OpenFile) -> None:
+        errors = self._layer._errors
+        if status := errors.error_since(file.object):
+            errors.mark_heard(file.object, errors.count)
+            raise StatusError(status)
 
     async def open(self, *args: Any, **kwargs: Any) -> Handle:
         return self._kernel.old_handle(await self._open(*args, **kwargs))
@@ -174,6 +181,8 @@ class FileIO:
 
     def write(self, handle: Handle, offset: int, data: bytes) -> Any:
         file = handle.file
+        if not data:  # Today that would make the file reach the offset.
+            return 0
         is_append = offset >= file.size or (file.replicated is not None and not handle.can_map)
         keeps_time = is_write_back(file, handle.credentials, file.size, offset, len(data))
         shown = file.mtime if file.dirty else file.known.mtime
@@ -215,7 +224,7 @@ class ReplicatedIO(FileIO):
         return self._layer.outdated(file.object) is not None
 
     def tell_loss(self, file: OpenFile) -> None:
-        self._layer._check(Handle(file, file.opener, seen=self._layer._errors.count))
+        self._tell_loss(file)
 
 
 class Roots(roots.Roots):
@@ -261,7 +270,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
         "root_ctime": _field_of("replicated", "root_ctime"),
         "rebases": _field_of("replicated", "rebases", 0),
-        "has_lost_writes": False,
+        "has_lost_writes": property(lambda _: False, lambda *_: None),
         "writers": frozenset(),  # only a mount had any, and it hands out no files
         "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
         "drop_descriptor": lambda file: file.local.close(),

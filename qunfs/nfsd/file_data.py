@@ -156,7 +156,7 @@ class FileData:
                 await self._layer.notes.leave(file.object, handle.credentials, error)
             raise
         if data:
-            self._files.errors.make_up(file.object, [where])
+            self._files.errors.make_up(file.object, where)
             self._written[file] = joined([*self._written.get(file, ()), where])
         written, change, failures = self._now(file), file.changes, self._failures
         if stable:

@@ -1,9 +1,10 @@
 """The interface of a file's contents, and the one commit that tells the replicas of them.
 
 A commit is one SETATTR with the file's size and times.  If it fails, the writes stay dirty and the caller gets the
-error, so the next commit tries again.  They are lost when the commit of the last handle fails (``FileLayer.release``).
+error, so the next commit tries again.  ``FileLayer.release`` gives up when the commit of the last handle fails.
 """
 
+import math
 import os
 from abc import ABC, abstractmethod
 from typing import Final
@@ -19,7 +20,7 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, mode_once_written
 from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import NEXT_PART_S, Handle, OpenFile
-from qunfs.vfs.write_errors import ALL, UNCOMMITTED
+from qunfs.vfs.write_errors import Gap
 
 _LOOK_S: Final = 0.002
 _PARTS_MAX: Final = 64
@@ -210,7 +211,8 @@ class Contents(ABC):
         await self.resize(file, new, who, granted, guard)
         file.refusals.clear()
         if new.size:
-            self._errors.make_up(file.object, [*UNCOMMITTED, (new.size, ALL[0][1])])
+            self._errors.make_up(file.object, Gap.UNCOMMITTED)
+            self._errors.make_up(file.object, (new.size, math.inf))
         else:
             self._errors.forget(file.object)
 

@@ -341,7 +341,7 @@ class Files:
         It may have read the file first, as a log is compressed.  So writers hear of bytes that it could not see, unless
         they are in a scratch file that they can read themselves.
         """
-        if not file.removed and file.dirty and (file.has_appends or not file.can_be_mapped):
+        if not file.removed and file.dirty and (file.streams or file.has_appends):
             log.error("object %x: another client has removed it before its last writes were committed", file.object)
             self.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_STALE))
         self.removed(file.object, file.known)

@@ -135,6 +135,10 @@ class Gathering:
         """Whether a file has queued changes that must be at the replicas when it is closed."""
         return self.joins_changes and self.is_unsent(obj)
 
+    def has_dropped(self, obj: int, refused: int) -> bool:
+        """Whether a change that close waits for was dropped, since :attr:`refused` stood at this number."""
+        return refused != self.refused and self.joins_changes and obj in self.spared
+
     def hurry(self) -> None:
         """Send the queue now, because an update that waits for it is going to follow."""
         if self._client is not None and self._client.holder.backlog.entries:

@@ -1,8 +1,8 @@
 """What the FUSE and NFS front ends call for everything that touches contents, and the close-to-open rule.
 
 Opening a file asks for its attributes.  A write makes the file dirty, and close, fsync or a new name commit it
-(commits.py).  If that commit fails, its caller gets the error and the file stays dirty.  If the last close fails too,
-the bytes are lost, and write_errors.py tells everybody who may count on them.
+(commits.py).  If that commit fails, its caller gets the error and the file stays dirty.  If the last handle's commit
+fails too, replicated bytes are lost and local ones wait in the folder.  write_errors.py records both for all observers.
 """
 
 import logging
@@ -29,7 +29,7 @@ from qunfs.vfs.replicated import ReplicatedContents
 from qunfs.vfs.replication import Replication
 from qunfs.vfs.roots import is_behind, is_replicated, may_be_outdated
 from qunfs.vfs.syncing import regularly
-from qunfs.vfs.write_errors import ALL, UNCOMMITTED, leave_refused
+from qunfs.vfs.write_errors import ALL, Gap, leave_refused
 
 log = logging.getLogger(__name__)
 
@@ -80,6 +80,7 @@ class FileLayer:
         if file is not None and self._contents.take_back_queued(file):
             return
         is_open = file is not None and file.replicated is not None and not file.removed
+        # The writer of a closed file has only that next fsync to hear it from.
         self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_heard=not is_open)
         if self._replication is not None and unstored is not None:
             self._replication.nursery.start_soon(self._note_unstored, obj, *unstored)
@@ -186,7 +187,7 @@ class FileLayer:
         try:
             await self._contents.load(file)
             if not file.dirty:
-                self._errors.make_up(file.object, UNCOMMITTED)
+                self._errors.make_up(file.object, Gap.UNCOMMITTED)
         except StatusError:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
                 raise
@@ -363,48 +364,48 @@ class FileLayer:
 
     async def flush(self, handle: Handle) -> None:
         """Serve close(2).  Whoever opens the file next sees what was written, unless the mount writes back."""
-        file, gathering = handle.file, self._gathering
-        if not handle.writes and file.replicated is not None:
+        if not handle.writes:
             return  # A reader neither waits for the commit of another's writes nor gets its error.
-        has_queued = gathering.holds_up_close(file.object)
-        if has_queued or file.dirty:
-            try:
-                with gathering.deferring(file.object) if has_queued else nullcontext():
-                    await self.commit(file)
-            except FAILURES as error:  # The release may come after the shell's next command.
-                await self.notes.leave(file.object, file.writer, error)
-                raise self._heard_with(handle, error) from None
-            if gathering.holds_up_close(file.object):  # A chmod may have taken the size along meanwhile.
-                await gathering.flush()
-        if handle.writes:
-            refused, handle.refused = handle.refused, gathering.refused
-            if refused != handle.refused and gathering.joins_changes and file.object in gathering.spared:
-                raise self._heard_with(handle, StatusError(nfsstat3.NFS3ERR_IO))
+        try:
+            if handle.file.dirty or self._gathering.holds_up_close(handle.file.object):
+                await self._commit_for_close(handle.file)
+            if self._gathering.has_dropped(handle.file.object, handle.refused):
+                raise StatusError(nfsstat3.NFS3ERR_IO)
             self._check(handle)
+        except FAILURES:
+            handle.told = self._errors.count
+            raise
+
+    async def _commit_for_close(self, file: OpenFile) -> None:
+        """A mode or time that is queued for an open file travels with the commit, and close waits for both."""
+        gathering = self._gathering
+        try:
+            with gathering.deferring(file.object) if gathering.holds_up_close(file.object) else nullcontext():
+                await self.commit(file)
+        except FAILURES as error:  # The note cannot wait for the release, which may follow the shell's next command.
+            await self.notes.leave(file.object, file.writer, error)
+            raise
+        if gathering.holds_up_close(file.object):
+            await gathering.flush()
 
     async def fsync(self, handle: Handle) -> None:
-        """Serve fsync(2), which also waits for all queued updates."""
+        """Serve fsync(2), which also waits for all queued updates.  Any error stands for all losses so far."""
         try:
             await self.commit(handle.file, durable=True)
             await self._gathering.sync()
-        except FAILURES as error:
-            raise self._heard_with(handle, error) from None
-        self._check(handle)
-
-    def _hear(self, handle: Handle) -> nfsstat3 | None:
-        seen, handle.seen = handle.seen, self._errors.count
-        return self._errors.hear(handle.file.object, seen)
-
-    def _heard_with(self, handle: Handle, error: Exception) -> Exception:
-        """A call that fails anyway has told its handle of any loss, unless programs are going to repeat it."""
-        if not isinstance(error, OperationGivenUp):
-            self._hear(handle)
-        return error
+            self._check(handle)
+        except OperationGivenUp:  # Its program is being killed, or is going to repeat the call.
+            raise
+        except FAILURES:
+            handle.seen = handle.told = self._errors.count
+            if handle.writes:
+                self._errors.mark_heard(handle.file.object, handle.told)
+            raise
 
     def _check(self, handle: Handle) -> None:
-        """Raise the error of a loss that a handle has not heard of, or EIO if the file's creation was refused."""
+        """Raise the error of a loss that is new to a handle, or EIO if the file's creation was refused."""
         file = handle.file
-        if (status := self._hear(handle)) is not None:
+        if (status := self._errors.error_since(file.object, handle.seen)) is not None:
             raise StatusError(status)
         if file.removed and file.changes and file.replicated is not None and file.object in self._gathering.spared:
             raise StatusError(nfsstat3.NFS3ERR_IO)
@@ -435,7 +436,7 @@ class FileLayer:
             await self._gathering.sync()
         except StatusError as error:
             failures.append(error)
-        if (status := self._errors.hear_below(covers)) is not None:
+        if (status := self._errors.take_for_directory(covers)) is not None:
             failures.append(StatusError(status))
         if failures:
             raise failures[0]
@@ -451,11 +452,11 @@ class FileLayer:
         If it ``replaces`` another file, a power cut must leave one of the two, so it is synced first.
         """
         file = self._files.find(obj)
-        durable = replaces and self._store.syncing.is_unsynced(obj)
-        if durable and (file is None or file.local.fd is None):
+        needs_sync = replaces and self._store.syncing.is_unsynced(obj)
+        if needs_sync and (file is None or file.local.fd is None):
             self._errors.require_saved(obj)
             await self._store.sync(obj)
-        if file is not None and (durable or file.dirty or file.is_queued):
+        if file is not None and (needs_sync or file.dirty or file.is_queued):
             await self.commit(file, durable=replaces)
         await self.notes.require_whole(obj, who, replaces)
 
@@ -481,11 +482,14 @@ class FileLayer:
                 await self.commit(file)
         except FAILURES as error:
             if file.handles == 1:
-                is_heard = file not in self._mapped  # A close(2) has failed, but none follows the last pages.
-                self._errors.add(file.object, error, UNCOMMITTED if self._is_kept(file) else ALL, is_heard=is_heard)
+                # A close(2) has failed before this, unless the writes are pages that came after the last close.
+                is_heard = file not in self._mapped
+                self._errors.add(file.object, error, Gap.UNCOMMITTED if self._is_kept(file) else ALL, is_heard=is_heard)
                 await self.notes.leave(file.object, file.writer, error)
             raise
         finally:
+            if handle.told and (handle.writes or file.handles == 1):
+                self._errors.mark_heard(file.object, handle.told)
             if file.handles == 1:
                 self._mapped.discard(file)
                 if self.locker is not None:
@@ -516,4 +520,4 @@ class FileLayer:
                 if file.dirty and not (file.removed or self._is_kept(file)):
                     log.error("object %x is still open, and its last writes could not be stored: lost", file.object)
                     self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_IO))
-            leave_refused(self._store.folder, len(self._errors.unknown()))
+            leave_refused(self._store.folder, self._errors.count_for_umount())

@@ -37,7 +37,7 @@ from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.power_cuts import note_append, note_overwrite
 from qunfs.vfs.recovery import Found, compare, size_of
-from qunfs.vfs.write_errors import ON_DISK
+from qunfs.vfs.write_errors import Gap
 
 log = logging.getLogger(__name__)
 
@@ -265,7 +265,7 @@ class LocalContents(Contents):
             name_contents(error, file)
             if self.on_lost_writes is not None:  # The writers send them again.
                 self.on_lost_writes()
-                self._errors.make_up(file.object, ON_DISK)
+                self._errors.make_up(file.object, Gap.ON_DISK)
             raise
         if (file.local.fd, file.known.ctime) == (fd, ctime):  # No other client has truncated it meanwhile.
             stamp(fd, file.object, Stamp(min(size, size_of(fd)), ctime))
@@ -342,7 +342,7 @@ class LocalContents(Contents):
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
-            self._errors.make_up(file.object, ON_DISK)
+            self._errors.make_up(file.object, Gap.ON_DISK)
 
     async def _send_size(
         self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None

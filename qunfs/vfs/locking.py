@@ -85,7 +85,9 @@ class FileLocks:
             if file is not None and self._ends_writing(gap):
                 if file.dirty:
                     await self._layer.commit(file)
-                if status := self._files.errors.unheard(gap.obj):  # The program may never look at what close(2) says.
+                if status := self._files.errors.error_since(
+                    gap.obj
+                ):  # Programs often ignore what close(2) says.
                     raise StatusError(status)
         finally:
             if self.locker.unlock(gap):
@@ -94,7 +96,7 @@ class FileLocks:
 
     def has_nothing_to_tell(self, file: OpenFile) -> bool:
         """Return whether an unlock has neither writes to commit nor a loss to report."""
-        return not file.dirty and self._files.errors.unheard(file.object) is None
+        return not file.dirty and self._files.errors.error_since(file.object) is None
 
     def _ends_writing(self, gap: Lock) -> bool:
         """Return whether the owner has a write lock.

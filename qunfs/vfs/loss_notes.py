@@ -98,7 +98,7 @@ class LossNotes:
             for obj, writer in list(left.items()):
                 log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
                 await self._set(obj, writer, CUT_SHORT, 0)
-        for obj in left:
+        for obj in left:  # Those that have got their note are off the list by now.
             self._files.errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_heard=True)
 
     async def take_back(self, obj: int) -> None:
@@ -110,7 +110,7 @@ class LossNotes:
         await self._set(obj, who, 0, 0)
 
     async def _set(self, obj: int, who: Credentials, loss: int, author: int) -> bool:
-        """Set or remove a note.  Return False if it is worth trying again."""
+        """Set or remove a note.  Return whether that is settled, by success or by a refusal that would only recur."""
         try:
             async with self._in_order:
                 asked = self._files.cache.now()

@@ -146,6 +146,8 @@ class OpenFile:
     """Only ``qunfs.compat`` uses it."""
     can_be_mapped: bool = False
     """Whether it has had a handle by which a mapping can write."""
+    streams: int = 0
+    """How many of its handles write for others to read."""
     synced: int = 0
     """The number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
@@ -208,6 +210,7 @@ class OpenFile:
     def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None) -> None:
         """One of its users has become a handle.  With a ``refusal`` that is of no use until the file is truncated."""
         self.handles += 1
+        self.streams += handle.streams
         self.opener = handle.credentials
         self.can_be_mapped |= handle.can_map
         if refusal is not None:
@@ -215,6 +218,7 @@ class OpenFile:
 
     def remove_handle(self, handle: "Handle") -> None:
         self.handles -= 1
+        self.streams -= handle.streams
         self.refusals.pop(handle, None)
 
     # --- attributes and removal ---------------------------------------------------------------------------------------
@@ -354,6 +358,13 @@ class Handle:
     writes: bool = True
     """Whether it was opened for writing."""
     refused: int = 0
-    """How many queued updates the replicas had refused when it was opened, or last closed."""
+    """How many queued updates the replicas had refused when it was opened."""
     seen: int = field(default=0, kw_only=True)
-    """The count of losses that it last saw (write_errors.py)."""
+    """The count of losses (write_errors.py) at its open or its last failed fsync.  Later ones are new to it."""
+    told: int = field(default=0, kw_only=True)
+    """The count of losses when a close or fsync of it last failed."""
+
+    @property
+    def streams(self) -> bool:
+        """Whether it writes for others to read, as to a log, and not to a scratch file that it reads itself."""
+        return self.writes and (self.appends or not self.can_map)

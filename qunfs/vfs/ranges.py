@@ -92,12 +92,12 @@ class Ranges:
         if action not in (0, Mode.PUNCH_HOLE, Mode.ZERO_RANGE):
             raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
         await self._refresh(handle)
+        if action != Mode.PUNCH_HOLE and (needed := max(min(length, end - file.size), length - file.known.used)) > 0:
+            await self._layer.require_space(file, needed)
         if not is_replicated(file):
             await self._layer.change_in_folder(handle, partial(_fallocate, action | Mode.KEEP_SIZE, offset, length))
         elif action:
             await self._write_zeros(handle, offset, end)
-        elif end > file.size:
-            await self._layer.require_space(file, min(length, end - file.size))
         if not mode & Mode.KEEP_SIZE:
             await self._layer.extend(handle, end)
         if is_replicated(file):  # Only a commit makes holes of zeros, and shows others the size.

@@ -1,14 +1,17 @@
 """The one record of bytes that were lost after their writers had been told success.
 
-Every observer hears of a loss once:
+Each observer gets an error for a loss:
 
-==========================  =====================================================================================
-a handle, at close or sync  if it was open at the time, or if no handle has heard of the loss yet
-a directory's sync          if the file is below that directory
-an unlock                   until a handle has heard of it
-an NFS client               by the write verifier, which follows :attr:`WriteErrors.count`
-``qunfs umount``            if neither a handle nor a directory's sync has heard of it
-==========================  =====================================================================================
+==================  ==========================================================================================
+a handle's fsync    once, if the handle was open at the time or nobody has heard of the loss
+a handle's close    in the same cases, but each time: a child that closes its copy must not use the error up
+a directory's sync  once for all directories, if the file is below the one that is synced
+an unlock           until somebody has heard of the loss
+an NFS client       by the write verifier, which follows :attr:`WriteErrors.count`
+``qunfs umount``    if nobody has heard of the loss, and no directory's sync has failed for it
+==================  ==========================================================================================
+
+A loss has been *heard* once a writer's fsync has failed for it, or a handle on which a call has failed has ended.
 
 Shells do not hear what close(2) says, and go on to put such a file in the place of a good one.  So the file gets no new
 name until the lost ranges are written again or cut off.  loss_notes.py tells the replicas, for the other clients.
@@ -21,6 +24,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
@@ -37,13 +41,19 @@ _RANGES_MAX: Final = 256
 Range = tuple[float, float]
 ALL: Final = ((0, math.inf),)
 """No write makes up for this loss, but emptying the file does."""
-UNCOMMITTED: Final = ((-1, 0),)
-"""The bytes are in the contents folder, but the replicas do not know of them."""
-ON_DISK: Final = ((-3, -2),)
-"""The folder's disk has lost writes.  Its kernel says so once, and then takes them for written."""
 
-_OVERTAKEN: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
+_PASSED_ON: Final = (nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
+"""Observers get these statuses as they are, and EIO for any other cause."""
 _DISK_FAILED: Final = "the disk has lost earlier writes; write the file anew"
+
+
+class Gap(Enum):
+    """A loss of local contents that has no place in the file."""
+
+    UNCOMMITTED = auto()
+    """The bytes are in the contents folder, but the replicas do not know of them until the next open."""
+    ON_DISK = auto()
+    """The folder's disk has lost writes.  Its kernel says so once, and then takes them for written."""
 
 
 @dataclass(slots=True)
@@ -55,12 +65,11 @@ class _Loss:
     status: nfsstat3
     """Observers get this."""
     ranges: list[Range]
-    number: int
-    """Handles that were opened at a lower count have to hear of it."""
-    is_heard: bool
-    """Whether a call on a handle has failed for it."""
-    is_synced: bool = False
-    """Whether a directory's sync has failed for it."""
+    gaps: set[Gap]
+    number: int = 0
+    """This was :attr:`WriteErrors.count` when writers last had to be told."""
+    is_heard: bool = True
+    has_failed_a_directory: bool = False
     is_noted: bool = False
     """Whether the replicas know of it."""
 
@@ -75,34 +84,42 @@ class WriteErrors:
         self._count = 0
 
     def _all(self) -> OrderedDict[int, _Loss]:
+        """Return the losses, with those that threads have found meanwhile."""
         while self._failed_syncs:
-            self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), ON_DISK, False)
+            self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), Gap.ON_DISK, False)
         return self._losses
 
     # --- recording ----------------------------------------------------------------------------------------------------
 
-    def add(self, obj: int, error: Exception, ranges: Iterable[Range] = ALL, *, is_heard: bool = False) -> None:
-        """Record a loss.  ``is_heard`` says that the writer is told in another way."""
+    def add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap = ALL, *, is_heard: bool = False) -> None:
+        """Record a loss.  ``is_heard`` says that the writer gets an error in another way, so no handle has to."""
         self._all()
-        self._add(obj, error, ranges, is_heard)
+        self._add(obj, error, lost, is_heard)
 
-    def _add(self, obj: int, error: Exception, ranges: Iterable[Range], is_heard: bool) -> None:
-        self._count += not is_heard
-        status = error.status if isinstance(error, StatusError) and error.status in _OVERTAKEN else nfsstat3.NFS3ERR_IO
-        loss = _Loss(_bare(error), status, joined(ranges), 0 if is_heard else self._count, is_heard)
-        if before := self._losses.get(obj):
-            loss.ranges, loss.number = joined([*loss.ranges, *before.ranges]), max(loss.number, before.number)
-            loss.is_heard = is_heard and before.is_heard
-        if loss.ranges:
+    def _add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap, is_heard: bool) -> None:
+        status = error.status if isinstance(error, StatusError) and error.status in _PASSED_ON else nfsstat3.NFS3ERR_IO
+        loss = self._losses.get(obj) or _Loss(_bare(error), status, [], set())
+        loss.reason, loss.status, loss.has_failed_a_directory, loss.is_noted = _bare(error), status, False, False
+        if isinstance(lost, Gap):
+            loss.gaps.add(lost)
+        else:
+            loss.ranges = joined([*loss.ranges, *lost])
+        if not is_heard:
+            self._count += 1
+            loss.number, loss.is_heard = self._count, False
+        if loss.ranges or loss.gaps:
             remember(self._losses, obj, loss, FILES_MAX)
 
-    def make_up(self, obj: int, ranges: Iterable[Range]) -> None:
-        """These ranges were written again or cut off, so they are lost no more."""
+    def make_up(self, obj: int, lost: Range | Gap) -> None:
+        """A range was written again or cut off, or a gap is closed."""
         if loss := self._all().get(obj):
-            for start, end in ranges:
+            if isinstance(lost, Gap):
+                loss.gaps.discard(lost)
+            else:
+                start, end = lost
                 parts = [part for low, high in loss.ranges for part in ((low, min(high, start)), (max(low, end), high))]
                 loss.ranges = joined(parts)
-            if not loss.ranges:
+            if not (loss.ranges or loss.gaps):
                 del self._losses[obj]
 
     def forget(self, obj: int) -> None:
@@ -122,7 +139,7 @@ class WriteErrors:
 
     def on_disk(self) -> list[int]:
         """Return the files of which the folder's disk has lost writes."""
-        return [obj for obj, loss in self._all().items() if _is_on_disk(loss)]
+        return [obj for obj, loss in self._all().items() if Gap.ON_DISK in loss.gaps]
 
     # --- observing ----------------------------------------------------------------------------------------------------
 
@@ -132,33 +149,32 @@ class WriteErrors:
         self._all()
         return self._count
 
-    def hear(self, obj: int, seen: int) -> nfsstat3 | None:
-        """Return the error for a handle that last saw this count.  The caller has to pass it on."""
+    def error_since(self, obj: int, seen: int | None = None) -> nfsstat3 | None:
+        """Return the error of a file's loss if nobody has heard of it, or if it is newer than the count ``seen``."""
         loss = self._all().get(obj)
-        if loss is None or (loss.is_heard and loss.number <= seen):
+        if loss is None or (loss.is_heard and (seen is None or loss.number <= seen)):
             return None
-        loss.is_heard = True
         return loss.status
 
-    def hear_below(self, covers: Callable[[int], bool]) -> nfsstat3 | None:
+    def mark_heard(self, obj: int, count: int) -> None:
+        """A program has got an error for a file when the count stood here."""
+        if (loss := self._all().get(obj)) and loss.number <= count:
+            loss.is_heard = True
+
+    def take_for_directory(self, covers: Callable[[int], bool]) -> nfsstat3 | None:
         """Return the error for the sync of a directory that ``covers`` some files.  The caller has to pass it on."""
-        losses = [loss for obj, loss in self._all().items() if not loss.is_synced and covers(obj)]
+        losses = [loss for obj, loss in self._all().items() if not loss.has_failed_a_directory and covers(obj)]
         for loss in losses:
-            loss.is_synced = True
+            loss.has_failed_a_directory = True
         return losses[0].status if losses else None
 
-    def unheard(self, obj: int) -> nfsstat3 | None:
-        """Return the error of a loss that no handle has heard of, and leave it for them."""
-        loss = self._all().get(obj)
-        return None if loss is None or loss.is_heard else loss.status
-
-    def unknown(self) -> list[int]:
-        """Return the files for whose loss no call has failed."""
-        return [obj for obj, loss in self._all().items() if not (loss.is_heard or loss.is_synced)]
+    def count_for_umount(self) -> int:
+        """Return how many files have a loss that no program knows of."""
+        return sum(not (loss.is_heard or loss.has_failed_a_directory) for loss in self._all().values())
 
     def require_saved(self, obj: int) -> None:
         """Raise EIO if the folder's disk has lost writes of a file, however well it syncs now."""
-        if (loss := self._all().get(obj)) and _is_on_disk(loss):
+        if (loss := self._all().get(obj)) and Gap.ON_DISK in loss.gaps:
             raise OSError(errno.EIO, _DISK_FAILED)
 
     def require_whole(self, obj: int) -> None:
@@ -166,10 +182,6 @@ class WriteErrors:
         if loss := self._all().get(obj):
             tell_refusal(obj, loss.reason)
             raise _bare(loss.reason)
-
-
-def _is_on_disk(loss: _Loss) -> bool:
-    return loss.ranges[0][0] == ON_DISK[0][0]
 
 
 def tell_refusal(obj: int, reason: object) -> None:

@@ -162,12 +162,15 @@ async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_fir
     assert await other.get(obj) == (b"xya\0\0b" if appends_first else b"xy\0\0\0b")
 
 
-async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks):
+@pytest.mark.parametrize("mode", [0, Mode.ZERO_RANGE])
+@pytest.mark.parametrize("hole", [0, 2 << 20])
+async def test_preallocating_more_than_the_servers_can_take_fails(mount, blocks, mode, hole):
     one, blocks.capacity = mount(), 1 << 20
     handle = await new(one)
+    await one.io.truncate(handle.file, sattr3(size=hole), ALICE)
     with pytest.raises(OSError, match="no space"):
-        await ranges_of(one).allocate(handle, 0, 0, 2 << 20)
-    assert handle.file.size == 0
+        await ranges_of(one).allocate(handle, mode, 0, 2 << 20)
+    assert handle.file.size == hole
 
 
 async def test_a_copy_shares_its_blocks_and_stores_them_again_for_the_collector(mount, blocks):

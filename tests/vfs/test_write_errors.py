@@ -2,6 +2,7 @@
 
 import errno
 import os
+from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
@@ -10,6 +11,7 @@ from qunfs.fuse_client.errors import errno_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.open_file import Handle
 from qunfs.vfs.write_errors import take_refused
 from tests.contents.conftest import ALICE, SUPERUSER
 
@@ -86,7 +88,18 @@ async def loss(request, mount, monkeypatch):
 @pytest.mark.parametrize("directory_first", [False, True])
 async def test_each_handle_and_the_directory_hear_once(loss, directory_first):
     one, (first, second), number = loss
-    calls = [lambda: one.io.flush(first), lambda: one.io.flush(second)]
+
+    async def sync(handle):
+        with suppress(StatusError, OSError):  # A disk that has lost writes fails every fsync.
+            await one.io.fsync(handle)
+
+    async def close_and_sync(handle):
+        try:
+            await one.io.flush(handle)
+        finally:
+            await sync(handle)
+
+    calls = [lambda: close_and_sync(first), lambda: close_and_sync(second)]
     calls.insert(0 if directory_first else 2, one.io.sync_all)
     assert [await outcome(call()) for call in calls] == [number] * 3
     assert [await outcome(call()) for call in calls] == [0] * 3
@@ -97,12 +110,19 @@ async def test_a_handle_whose_fsync_has_failed_closes_without_an_error(loss):
     assert [await outcome(call(handle)) for call in (one.io.fsync, one.io.flush)] == [number, 0]
 
 
-async def test_an_unlock_hears_until_a_handle_has(loss):
+async def test_closing_a_duplicate_does_not_use_the_error_up(loss):
+    one, (handle, _), number = loss
+    assert [await outcome(call(handle)) for call in (one.io.flush, one.io.flush, one.io.fsync)] == [number] * 3
+
+
+async def test_an_unlock_hears_until_a_writer_has(loss):
     one, (handle, _), number = loss
     await outcome(one.io.sync_all())
-    assert errno_of(one.files.errors.unheard(handle.file.object)) == number
     await outcome(one.io.flush(handle))
-    assert one.files.errors.unheard(handle.file.object) is None
+    await outcome(one.io.fsync(Handle(handle.file, ALICE, writes=False)))
+    assert errno_of(one.files.errors.error_since(handle.file.object)) == number
+    await outcome(one.io.fsync(handle))
+    assert one.files.errors.error_since(handle.file.object) is None
 
 
 @pytest.mark.parametrize("is_heard", [False, True])
@@ -110,6 +130,7 @@ async def test_umount_hears_what_nobody_else_has(loss, is_heard):
     one, (handle, _), _ = loss
     if is_heard:
         await outcome(one.io.flush(handle))
+        await one.io.release(handle)
     await one.io.close()
     assert take_refused(one.store.folder) == (not is_heard)
 
@@ -172,6 +193,14 @@ async def test_lines_that_a_rotation_has_overtaken_are_reported_and_the_log_stay
     assert await outcome(one.io.fsync(handle)) == number
     await one.write(handle, 4, b"more")
     await one.io.fsync(handle)
+
+
+async def test_a_scratch_handle_that_has_come_and_gone_does_not_silence_a_log(start):
+    one = start()
+    handle, _ = await dirty(one, obj := await one.create())
+    one.io.abandon(await one.open(obj, os.O_RDWR))
+    await one.service.remove(SUPERUSER, ROOT, b"f")
+    assert await outcome(one.io.flush(handle)) == errno.ESTALE
 
 
 async def test_a_log_that_was_committed_before_its_removal_has_lost_nothing(start):
