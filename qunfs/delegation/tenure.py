@@ -49,15 +49,12 @@ class Tenure:
         """How long it took to open the lease."""
         self._credentials = Credentials(0, 0)
         self._checked, self._checked_ns = 0.0, 0
-        self._opened_ns = 0
-        """An update that is queued with an earlier time than this could date from before the replicas' horizon."""
         self._updates = 0
         self._not_before, self._pause_s = 0.0, PAUSE_FIRST_S
 
     def is_valid(self, now: float, wall_ns: int) -> bool:
         """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
-        until_ns = self._checked_ns + _LEASE_NS
-        return bool(self.lease) and now < self._checked + LEASE_S and self._opened_ns <= wall_ns < until_ns
+        return bool(self.lease) and now < self._checked + LEASE_S and abs(wall_ns - self._checked_ns) < _LEASE_NS
 
     def wants_lease(self, now: float, writes_back: bool = False) -> bool:
         """Count an update without a lease; whether it is time for one."""
@@ -81,11 +78,13 @@ class Tenure:
         context.counters["leases"] += 1
         context.passes.add(lease)
         self.lease = self.owed = lease
-        self.used, self.opening_s, self._opened_ns = asked, context.now() - asked, context.wall_ns()
+        self.used, self.opening_s = asked, context.now() - asked
         while self.lease and not self._is_idle():
             self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
             asked, asked_ns = context.now(), context.wall_ns()
+            if asked_ns <= self._checked_ns - _LEASE_NS:  # The clock was set back.  The next opening has it judged.
+                return
             serial, state = yield from self._check(lease)
             if not _is_open(lease, serial, state):
                 context.counters["leases recalled"] += 1

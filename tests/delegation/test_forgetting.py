@@ -241,9 +241,11 @@ def _holder_with_a_horizon():
     return stage, holder
 
 
-def test_nothing_is_queued_with_a_clock_that_was_set_back():
+@pytest.mark.parametrize("ago_s", [0, 1])
+def test_nothing_is_queued_with_a_clock_that_was_set_back(ago_s):
     stage, holder = _holder_with_a_horizon()
     holder.skew_s = -365 * 86400
+    stage.wait(ago_s)
     assert isinstance(holder.end(holder.begin(chmod(DIR + 12, 0o700))).error, WrongClock)
     assert not holder.client.backlog.entries
     holder.skew_s = 0
@@ -272,7 +274,8 @@ def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, th
 
 def test_a_chain_from_a_clock_that_was_behind_the_horizon_runs_when_the_clock_is_set():
     stage, holder = _holder_with_a_horizon()
-    holder.skew_s, holder.client.tenure._opened_ns = -365 * 86400, 0  # Released journals may have such updates.
+    holder.skew_s = -365 * 86400
+    holder.client.tenure._checked_ns -= 365 * 86400 * 10**9  # Released journals may have such updates.
     assert holder.knows(chmod(DIR + 12, 0o700))
     assert isinstance(holder.flush().error, WrongClock)
     holder.skew_s = 0
@@ -287,10 +290,22 @@ def test_a_clock_that_is_set_while_the_lease_opens_stops_no_queue(skew_s):
     before, holder.skew_s = holder.counters["updates"], skew_s
     stage.until(lambda: holder.counters["updates"] > before)
     holder.skew_s = 0
-    stage.wait(1)
+    stage.wait(15)
+    holder.get_busy(1)
     assert holder.do(mkdir(ROOT, b"dir", DIR + 12)).ok
     assert holder.knows(chmod(DIR + 12, 0o700))
     _require_arrival(stage, holder)
+
+
+def test_a_clock_that_is_set_back_while_the_lease_opens_queues_nothing():
+    stage = Stage()
+    holder = Actor(stage, 1, Mode.ASYNC)
+    holder.do(vain(ROOT))
+    before = holder.counters["updates"]
+    stage.until(lambda: holder.counters["updates"] > before)
+    holder.skew_s = -365 * 86400
+    stage.wait(1)
+    assert (holder.counters["leases"], holder.lease) == (1, b"")
 
 
 def test_all_clocks_may_be_set_back_together():

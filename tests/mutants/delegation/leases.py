@@ -53,7 +53,7 @@ def lease_counts_from_the_answer() -> None:
 @mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")
 def lease_ignores_the_wall_clock() -> None:
     """A lease outlasts a suspend."""
-    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, self._opened_ns))
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, self._checked_ns))
 
 
 @mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")

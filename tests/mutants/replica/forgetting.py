@@ -1,5 +1,6 @@
 """Broken rules of what the duplicate cache forgets, and of the limit on litter."""
 
+from contextlib import suppress
 from dataclasses import replace as changed
 
 from qunfs.admin import litter as naming
@@ -132,7 +133,24 @@ def refused_chains_stay_in_doubt() -> None:
 @mutant("no update is older than its lease", ONCE, f"{OLD}::test_nothing_is_queued_with_a_clock_that_was_set_back")
 def clocks_that_were_set_back_queue() -> None:
     """A clock that was set back, an outage and a kill lose acknowledged updates."""
-    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._opened_ns)))
+    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._checked_ns)))
+
+
+@mutant(
+    "a clock that is set back ends the lease", ONCE, f"{OLD}::test_nothing_is_queued_with_a_clock_that_was_set_back"
+)
+def leases_follow_the_clock_back() -> None:
+    """The next check of the lease makes the wrong time the right one."""
+    real = Tenure.hold
+
+    def hold(self: Tenure, credentials):
+        steps, answer = real(self, credentials), None
+        with suppress(StopIteration):
+            while True:
+                answer = yield steps.send(answer)
+                self._checked_ns = min(self._checked_ns, self._context.wall_ns())
+
+    Tenure.hold = hold
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
