@@ -117,11 +117,15 @@ class FileLocks:
             await self._expire_names(self._files.gathering.lease())
         for known in {obj, *self._files.cache.forget_fresh()}:
             self._files.kernel.invalidate(known)
-        others = {file.object: file for file in self._files.all() if file.object != obj and self._may_be_outdated(file)}
+        files = [file for file in self._files.all() if file.object != obj]
+        others = {file.object: file for file in files if self._may_be_outdated(file)}
         try:
             async with trio.open_nursery() as nursery:
                 for batch in self.service.batches(others):
                     nursery.start_soon(self._refresh_changed, [others[one] for one in batch])
+                for file in files:
+                    if file.object not in others and file.may_have_old_pages:
+                        nursery.start_soon(self._drop_old_pages, file)
                 await self._refresh_locked(obj)
         except ExceptionGroup as errors:  # The log is to show the cause, and not the group.
             raise main_error(errors) from None
@@ -153,19 +157,26 @@ class FileLocks:
                 attributes = present.get(file.object)
                 if attributes is None or attributes.ctime != root_ctime(file):
                     nursery.start_soon(self._refresh_other, file)
+                elif file.may_have_old_pages:
+                    nursery.start_soon(self._drop_old_pages, file)
 
     async def _refresh_other(self, file: OpenFile) -> None:
         """Follow a file's root, and drop its pages unless the contents are the same."""
         if not file.handles or file.removed:
             return
         with self._files.using(file.object):
-            before = _rebases(file)
             with contextlib.suppress(StatusError, OSError, QunfsError):  # Whoever reads the file is going to hear why.
                 await self._know(file)
-                if _rebases(file) == before:
+                if not file.may_have_old_pages:
                     return
-            with contextlib.suppress(StatusError, OSError, QunfsError):
+            await self._drop_old_pages(file)
+
+    async def _drop_old_pages(self, file: OpenFile) -> None:
+        if file.handles:
+            with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+                rebases = file.rebases
                 await self._pages.refresh(file)
+                file.note_fresh_pages(rebases)
 
     async def _know(self, file: OpenFile) -> None:
         try:
@@ -214,10 +225,6 @@ class FileLocks:
         files = [file for file in self._files.all() if file.attributes is not None and not file.removed]
         written = [file for file in files if file.object != obj and _may_have_written(file, users)]
         return written + [file for file in files if file.object == obj]
-
-
-def _rebases(file: OpenFile) -> int:
-    return 0 if file.replicated is None else file.replicated.rebases
 
 
 def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:

@@ -99,6 +99,8 @@ class ReplicatedState:
     basis: Basis | None = None
     rebases: int = 0
     """This counts the changes that the kernel has had no part in."""
+    paged: int = field(default=0, kw_only=True)
+    """The kernel's pages lack none of so many of those changes."""
     sending: trio.Event | None = None
     """This is there while a commit with appends is under way, and is set when its outcome is known."""
     halved: trio.Event | None = None
@@ -209,6 +211,8 @@ class OpenFile:
 
     def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None) -> None:
         """One of its users has become a handle.  With a ``refusal`` that is of no use until the file is truncated."""
+        if not self.handles:
+            self.note_fresh_pages(self.rebases)
         self.handles += 1
         self.streams += handle.streams
         self.opener = handle.credentials
@@ -292,6 +296,20 @@ class OpenFile:
         """The kernel has bytes of it at a place where they do not stay."""
         if self.replicated is not None:
             self.replicated.rebases += 1
+
+    @property
+    def rebases(self) -> int:
+        return 0 if self.replicated is None else self.replicated.rebases
+
+    @property
+    def may_have_old_pages(self) -> bool:
+        """Whether a mapping may lack a change that is known here.  Following a root drops no pages."""
+        return self.replicated is not None and self.replicated.paged < self.replicated.rebases
+
+    def note_fresh_pages(self, rebases: int) -> None:
+        """Note that the kernel has dropped the pages that it had at this count of changes."""
+        if self.replicated is not None:
+            self.replicated.paged = max(self.replicated.paged, rebases)
 
     def awaited_part(self) -> trio.Event | None:
         """Return what the next part of an append is going to set, if one may still come."""

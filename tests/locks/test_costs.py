@@ -74,6 +74,22 @@ async def test_a_lock_drops_the_pages_of_just_those_open_files_whose_contents_ha
     assert await b.layer.read(written, 0, 9) == b"new"
 
 
+@pytest.mark.parametrize("how", ["commit", "unlink"])
+async def test_a_lock_drops_old_pages_once_although_the_new_root_is_known_already(site, clock, how):
+    a, b = site(), site()
+    (handle,) = await keep_open(a, b, 1)
+    file, dropped = handle.file, Dropped(b)
+    await write(a, file.object, b"new")
+    if how == "commit":
+        await write(b, file.object, b"n")
+    else:
+        await b.layer.know(file, ALICE)
+        b.files.removed_elsewhere(file)
+    for name in (b"f", b"g"):
+        assert await b.take(lock(await a.create(name)))
+        assert dropped == [file.object]
+
+
 async def test_a_claim_that_is_kept_asks_about_no_open_file(site, clock):
     a, b = site(), site()
     await keep_open(a, b, 3)
