@@ -403,12 +403,12 @@ class FileLayer:
             raise
 
     def _check(self, handle: Handle) -> None:
-        """Raise the error of a loss that is new to a handle, or EIO if the file's creation was refused."""
+        """Raise EIO if the file's creation was refused, or else the error of a loss that is new to the handle."""
         file = handle.file
-        if (status := self._errors.error_since(file.object, handle.seen)) is not None:
-            raise StatusError(status)
         if file.removed and file.changes and file.replicated is not None and file.object in self._gathering.spared:
             raise StatusError(nfsstat3.NFS3ERR_IO)
+        if (status := self._errors.error_since(file.object, handle.seen)) is not None:
+            raise StatusError(status)
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
         """Serve the fsync(2) of a directory, for the files that it ``covers``.  One that fails keeps no other back.
