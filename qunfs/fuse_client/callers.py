@@ -7,6 +7,7 @@ nor its capabilities.  It has checked the request with all of them, though.  So 
 /proc shows most callers, which saves guessing.  For a *hidden* one the mount adds the groups without which the kernel
 would have refused.  If no group explains why the kernel has allowed what the replicas refuse, a capability does, and
 the request is made again as user 0.  The cluster's file says whether this client may do so (``uids`` and ``squash``).
+Nothing is inferred from a check that may have gone by other permissions or another object than the present ones.
 """
 
 import errno
@@ -213,6 +214,8 @@ class Need(NamedTuple):
     """Each of these is enough, besides those that stand in for ``wanted``."""
     group: int | None = None
     """The caller is also in this group, or in the object's own for ``_ITS_GROUP``."""
+    by_name: bool = False
+    """The request names no object, and another mount may have put this one in the place of that which was checked."""
 
     def is_met(self, mode: int, uid: int, gid: int, who: Credentials) -> bool:
         """Return whether these credentials pass without a capability."""
@@ -270,7 +273,8 @@ def to_create(directory: int, _name: bytes, mode: int, _flags: int) -> Needs:
     """Return the needs of a new file.  Linux 6.0 and later pass on a set-gid bit only for members of its group."""
     inherits = in_kernel.of.get(directory, (0,))[0] & mode & stat.S_ISGID
     is_member = inherits and mode & stat.S_IXGRP and KERNEL_RELEASE >= (6, 0)
-    return [Need(directory, WRITE | SEARCH, group=_ITS_GROUP if is_member else None)]
+    needs = [Need(directory, WRITE | SEARCH)]
+    return [*needs, Need(directory, SEARCH, group=_ITS_GROUP)] if is_member else needs
 
 
 def to_link(_obj: int, directory: int, _name: bytes) -> Needs:
@@ -370,7 +374,7 @@ class Callers:
             who = _with_groups(who, [need for need, _ in present])
         lacking = [(need, now) for need, now in present if not need.is_met(now.mode, now.uid, now.gid, who)]
         if shown is None:
-            return who, bool(lacking) and not any(_may_pass_as_owner(need, who) for need, _ in lacking)
+            return who, bool(lacking) and not any(_proves_nothing(need, who) for need, _ in lacking)
         held = held_by(thread) if lacking else None
         return who, held is not None and all(held.over(now, need.overridden_by()) for need, now in lacking)
 
@@ -386,7 +390,7 @@ class Callers:
         if around is None or there is None:
             return []
         if around.mode & stat.S_ISVTX and around.uid != who.uid:
-            needs.append(Need(there.fileid, 0, True, Capability.FOWNER))
+            needs.append(Need(there.fileid, 0, True, Capability.FOWNER, by_name=True))
         if need.moves and is_directory(there.fileid):
             needs.append(Need(there.fileid, WRITE))
         return [(each, there) for each in needs]
@@ -407,11 +411,34 @@ class Callers:
 def _with_groups(who: Credentials, needs: Needs) -> Credentials:
     """Add the groups without which the kernel would have refused a hidden caller."""
     for need in needs:
-        if isinstance(need, Need) and need.obj in in_kernel.of:
+        if isinstance(need, Need) and need.obj in in_kernel.of and not _proves_nothing(need, who):
             who = need.explained(*in_kernel.of[need.obj], who)
     return who
 
 
-def _may_pass_as_owner(need: Need, who: Credentials) -> bool:
-    """Return whether the kernel may have let a caller pass as the owner that it once was, with no capability."""
-    return bool(need.capabilities & _OWNERSHIP) and who.uid in in_kernel.former_owners.get(need.obj, ())
+def _proves_nothing(need: Need, who: Credentials) -> bool:
+    """Return whether a hidden caller may have passed by another object, or by an earlier version of this one."""
+    if need.by_name:
+        return True
+    earlier = in_kernel.former_owners.get(need.obj, set())
+    if not earlier:
+        return False
+    now = in_kernel.of.get(need.obj)
+    if now is None:
+        return True
+    for old in earlier - {now}:
+        mode, uid, gid = old
+        if need.capabilities & _OWNERSHIP and (who.uid == uid != now[1] or _loses_set_id(need.obj, mode)):
+            return True
+        if need.group is not None and (gid != now[2] or (need.wanted and not mode & stat.S_ISGID)):
+            return True
+        if need.wanted and old in in_kernel.written.get(need.obj, ()):
+            member = need.explained(*old, who)
+            if need.is_met(*old, member) and (member == who or member != need.explained(*now, who)):
+                return True
+    return False
+
+
+def _loses_set_id(obj: int, mode: int) -> bool:
+    """Return whether a write makes the kernel send this mode without its set-id bits, for whoever writes."""
+    return not is_directory(obj) and bool(mode & (stat.S_ISUID | stat.S_ISGID))

@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterator
 from typing import Final
 
+from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.handlers import Answer
 from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.binding.requests import Allocate, Copy, Flush, Read, Seek, Write
@@ -59,6 +60,7 @@ class Descriptors:
                 self.direct.add(number)
         if handle.writes:
             self.writers.setdefault(handle.file, set()).add(number)
+            in_kernel.written.setdefault(handle.file.object, set())
         return number
 
     def _stop_writing(self, handle: Handle, number: int) -> None:
@@ -144,6 +146,8 @@ class Descriptors:
             self.direct.remove(fh)
             self._pages.unpaged.discard(handle.file)
         self._stop_writing(handle, fh)
+        if handle.file.handles == 1:
+            in_kernel.written.pop(handle.file.object, None)
         if locks is not None and handle.file.object in locks.owners:
             locks.release(handle.file.object, fh)
         return self._layer.release(handle)

@@ -7,6 +7,7 @@ import errno
 import os
 import stat
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -132,6 +133,8 @@ def test_the_root_of_a_container_has_nothing_of_others(m, home):
 
 
 def test_names_of_others_in_a_sticky_directory_stay(home):
+    """A hidden caller's capabilities do not count here, since the mount cannot know which file the kernel checked."""
+    is_hidden = bool(os.environ.get(HIDE_CALLERS))
     os.chmod(home, 0o1777)
     os.chown(home, 0, 0)
     (home / "of root").touch()
@@ -141,10 +144,11 @@ def test_names_of_others_in_a_sticky_directory_stay(home):
     def root():
         with refused(errno.EPERM):
             os.unlink(home / "of root")
-        os.unlink(home / "of one of its users")
+        with refused(errno.EPERM) if is_hidden else nullcontext():
+            os.unlink(home / "of one of its users")
 
     in_container(root)
-    assert os.listdir(home) == ["of root"]
+    assert sorted(os.listdir(home)) == ["of one of its users"] * is_hidden + ["of root"]
 
 
 def test_writing_by_a_capability_clears_set_id_bits(home):

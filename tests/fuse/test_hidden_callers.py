@@ -9,17 +9,20 @@ import subprocess
 import sys
 from types import SimpleNamespace
 
+import pyfuse3
 import pytest
 
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel
+from qunfs.fuse_client.binding.handlers import Handlers
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.fuse_client.callers import Callers, Capability, CredentialCache, Need
+from qunfs.fuse_client.callers import Callers, Capability, CredentialCache, Need, to_open, to_set
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import REPOSITORY, as_user, refused
 from tests.support.programs import PATIENCE_S, skip_without_fuse
 
 USER, GROUP, OTHER_GROUP = 61001, 62000, 62001
+WHO = Credentials(USER, USER)
 LONG = "attr_timeout=1000", "entry_timeout=1000"
 
 
@@ -110,6 +113,93 @@ async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
         who = Credentials(user, user)
         assert await callers._reconsider(0, who, [Need(7777, 0, True, Capability.FOWNER)]) == (who, is_capable)
     del in_kernel.of[7777], in_kernel.former_owners[7777]
+
+
+@pytest.mark.parametrize("replaces", [False, True])
+def test_a_file_that_has_taken_the_name_of_the_checked_one_stays(mounter, namespace, mount, monkeypatch, replaces):
+    monkeypatch.setenv(HIDE_CALLERS, "1")
+    here = mounter(namespace, "hidden", *LONG, "revalidate=0").path
+    (here / "tmp").mkdir()
+    os.chmod(here / "tmp", 0o1777)
+    for name, owner in (("of root", 0), ("tmp/f", USER), ("tmp/g", USER)):
+        (here / name).touch()
+        os.chown(here / name, owner, owner)
+    os.rename(mount.path / "of root", mount.path / "tmp/f")
+
+    def user():
+        with refused(errno.EPERM):
+            os.rename(here / "tmp/g", here / "tmp/f") if replaces else os.unlink(here / "tmp/f")
+
+    as_user(USER, user)
+    assert (mount.path / "tmp/f").stat().st_uid == 0
+
+
+FILE = 7779
+"""This is the id of a regular file that only the record of the kernel's permissions knows."""
+
+
+@pytest.fixture
+def tell():
+    """Give the kernel a mode, an owner and a group of FILE.  Return what a refused hidden caller then counts as."""
+
+    def tell(*version):
+        now = fattr3(ftype3.NF3REG, version[0], 1, *version[1:], 0, 0, (0, 0), 0, FILE, 1, 2, 3)
+        entry_attributes(now, 1.0)
+
+        async def getattr_(who, obj):
+            return SimpleNamespace(obj_attributes=now)
+
+        files = SimpleNamespace(cache=SimpleNamespace(now=float))
+        callers = Callers(SimpleNamespace(getattr=getattr_), files, CredentialCache())
+        return lambda *needs: callers._reconsider(0, WHO, needs)
+
+    yield tell
+    for table in vars(in_kernel).values():
+        table.pop(FILE, None)
+
+
+async def test_a_check_by_the_former_group_proves_no_membership(tell):
+    tell(0o644, USER, GROUP)
+    counts_as = tell(0o644, USER, OTHER_GROUP)
+    chmod = SimpleNamespace(update_size=False, update_uid=False, update_gid=False, update_mode=True)
+    chgrp = SimpleNamespace(update_size=False, update_uid=False, update_gid=True)
+    for fields in (chmod, chgrp):
+        assert await counts_as(*to_set(FILE, SimpleNamespace(st_mode=0o2755, st_gid=GROUP), fields, None)) == (
+            WHO,
+            False,
+        )
+
+
+async def test_a_mode_that_a_write_may_have_sent_proves_no_capability(tell):
+    tell(0o4666, 0, 0)
+    assert await tell(0o600, 0, 0)(Need(FILE, 0, True, Capability.FOWNER)) == (WHO, False)
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o660])
+async def test_a_former_mode_of_a_file_that_is_being_written_proves_nothing(tell, mode):
+    tell(0o666, 0, GROUP)
+    in_kernel.written[FILE] = set()
+    counts_as = tell(mode, 0, GROUP)
+    assert await counts_as(*to_open(FILE, os.O_WRONLY)) == (WHO, False)
+    del in_kernel.written[FILE]
+    assert await counts_as(*to_open(FILE, os.O_WRONLY)) != (WHO, False)
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+async def test_a_former_owner_is_remembered_while_the_kernel_keeps_the_file(tell, monkeypatch, is_kept):
+    def invalidate_inode(inode, attr_only):
+        if not is_kept:
+            raise FileNotFoundError
+
+    async def forget(inodes):
+        del in_kernel.of[FILE]
+
+    monkeypatch.setattr(pyfuse3, "invalidate_inode", invalidate_inode)
+    handlers = SimpleNamespace(forget=forget)
+    Handlers.follow_forgets(handlers)
+    tell(0o644, USER, USER)
+    await handlers.forget([(FILE, 1)])
+    assert await tell(0o644, 0, 0)(Need(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
 
 
 def test_a_thread_that_acts_for_somebody_else_is_hidden():

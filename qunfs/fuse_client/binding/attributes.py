@@ -3,12 +3,10 @@
 import ctypes
 import os
 import stat
-from collections import OrderedDict
-from typing import Final
+from typing import Final, TypeAlias
 
 import pyfuse3
 
-from qunfs.base.recent import remember
 from qunfs.nfs.types import fattr3, ftype3
 
 BLOCK_BYTES: Final = 512
@@ -39,20 +37,46 @@ _MTIME_NOW: Final = 1 << 8
 """These are flags of a SETATTR, which hooks.c puts into the unused st_nlink."""
 
 
+Version: TypeAlias = tuple[int, int, int]
+"""This is a mode, an owner and a group that an object has had at one time."""
+
+
 class Permissions:
-    """Remembers the modes, owners and groups by which the kernel checks callers, until it forgets their objects."""
+    """Remembers the modes, owners and groups by which the kernel checks callers, until it forgets their objects.
+
+    The kernel ignores an answer that a write overlaps, unless it answers a SETATTR.  So it may still go by an earlier
+    version: for an owner's rights at any time, and for the mode's rights while the file is being written.
+    """
 
     def __init__(self) -> None:
-        self.of: Final[dict[int, tuple[int, int, int]]] = {}
-        self.former_owners: Final[OrderedDict[int, frozenset[int]]] = OrderedDict()
-        """The kernel may ignore any answer but that to a SETATTR, so it may still take one of these for the owner."""
+        self.of: Final[dict[int, Version]] = {}
+        self.former_owners: Final[dict[int, set[Version]]] = {}
+        """These are the earlier versions of each object since its last SETATTR."""
+        self.written: Final[dict[int, set[Version]]] = {}
+        """These are the earlier versions of each open file since it was opened for writing."""
 
-    def change(self, obj: int, new: tuple[int, int, int]) -> None:
+    def change(self, obj: int, new: Version) -> None:
         """Note that the kernel is given another mode, owner or group."""
-        _, owner, _ = self.of.get(obj, new)
-        if owner != new[1]:
-            remember(self.former_owners, obj, self.former_owners.get(obj, frozenset()) | {owner})
+        self._supersede(obj)
         self.of[obj] = new
+
+    def given_back(self, obj: int) -> None:
+        """Note a FORGET.  The kernel also sends one for a single lookup, and then keeps the object and its version."""
+        try:
+            pyfuse3.invalidate_inode(obj, attr_only=True)
+        except FileNotFoundError:
+            self.former_owners.pop(obj, None)
+            self.written.pop(obj, None)
+        except OSError:  # the session is ending
+            pass
+        else:
+            self._supersede(obj)
+
+    def _supersede(self, obj: int) -> None:
+        if obj in self.of:
+            self.former_owners.setdefault(obj, set()).add(self.of[obj])
+            if obj in self.written:
+                self.written[obj].add(self.of[obj])
 
 
 in_kernel: Final = Permissions()

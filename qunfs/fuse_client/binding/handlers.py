@@ -12,12 +12,13 @@ import logging
 import os
 import struct
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
 
 import pyfuse3
 import trio
 
+from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.interrupts import any_signal_sets, interruptible
 from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
 from qunfs.locks.ranges import END
@@ -288,6 +289,17 @@ class Handlers(pyfuse3.Operations, ABC):
                 return _FUSE_LK_OUT.pack(conflict.start, conflict.end - 1, conflict.kind, conflict.pid)
         except Exception as error:
             raise fuse_error("lock", error) from None
+
+    def follow_forgets(self) -> None:
+        """Have each FORGET noted in the record of the kernel's permissions.  That takes a session to ask the kernel."""
+        forget = self.forget
+
+        def note_and_forget(inode_list: Sequence[tuple[int, int]]) -> Answer[None]:
+            for inode, _ in inode_list:
+                in_kernel.given_back(inode)
+            return forget(inode_list)
+
+        self.forget = note_and_forget  # type: ignore[method-assign]
 
     def confine(self, top: int) -> None:
         """Keep ``..`` from leading above ``top``.  The kernel asks for dots only to open a file by its handle."""

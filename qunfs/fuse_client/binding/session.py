@@ -31,6 +31,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, top: int, 
     Without ``locks`` the kernel keeps locks to itself.
     """
     install_hooks(top, locks=locks)
+    handlers.follow_forgets()
     if top != ROOT:
         handlers.confine(top)
     before = device_descriptors()
