@@ -189,7 +189,7 @@ def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, othe
     for name in ("contested", "alone"):
         (here / name).chmod(0o666)
     holder.kill()
-    assert holder.unsent() == 2
+    assert holder.unsent() == 4
     other.view(here / "contested").chmod(0o600)
     os.setxattr(other.view(here / "contested"), "user.a", b"new")
     holder.start()
