@@ -153,10 +153,10 @@ class FileLayer:
         return Handle(file, who, appends=appends, can_map=can_map, writes=writes, refused=refused, seen=seen)
 
     def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
-        """The kernel may have gone by older attributes.  Roots are for readers only, so then reading is checked too."""
+        """Check an open by the present attributes, because the kernel may have gone by older ones."""
         access = flags & os.O_ACCMODE
         if (access != os.O_RDONLY and not may_write(attributes, who)) or (
-            self._replication is not None and access != os.O_WRONLY and not may_read(attributes, who)
+            access != os.O_WRONLY and not may_read(attributes, who)
         ):
             raise StatusError(nfsstat3.NFS3ERR_ACCES)
 

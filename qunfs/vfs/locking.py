@@ -85,9 +85,7 @@ class FileLocks:
             if file is not None and self._ends_writing(gap):
                 if file.dirty:
                     await self._layer.commit(file)
-                if status := self._files.errors.error_since(
-                    gap.obj
-                ):  # Programs often ignore what close(2) says.
+                if status := self._files.errors.error_since(gap.obj):  # Programs often ignore what close(2) says.
                     raise StatusError(status)
         finally:
             if self.locker.unlock(gap):

@@ -123,8 +123,9 @@ async def test_an_open_for_writing_outlasts_a_chmod(start):
     await one.service.setattr(ALICE, obj, sattr3(mode=0o600))
     await one.io.release(handle)
     assert await one.get(obj) == b"0123456789"
-    with pytest.raises(StatusError, match="ACCES"):
-        await one.open(obj, who=BOB)
+    for flags in (os.O_RDWR, os.O_RDONLY):
+        with pytest.raises(StatusError, match="ACCES"):
+            await one.open(obj, flags, BOB)
     assert not one.files.all()
 
 
