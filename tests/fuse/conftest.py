@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.host import mounts
 from tests.fuse.forking import Forked
 from tests.fuse.namespace import Namespace
 from tests.support.programs import skip_without_fuse
@@ -82,7 +81,8 @@ class Mounter:
                     mount.process.terminate()
                 mount.wait()
             if is_mounted(mount.path):
-                mounts.detach(mount.path, lazy=True)
+                done = subprocess.run(["fusermount3", "-uz", mount.path], check=False)
+                assert done.returncode == 0 or not is_mounted(mount.path)
 
 
 @contextmanager

@@ -83,7 +83,9 @@ def test_counter_over_levels_clients_and_processes(place: Path) -> None:
 
 
 def test_updates_that_must_survive_are_brought_to_the_disk(place: Path) -> None:
-    made = result("counter", "--faults", "0", "--clients", "1", "--durability", "sync", *QUICK, "--in", place)
+    made = result(
+        "counter", "--faults", "0", "--clients", "1", "--durability", "sync", *QUICK, "--seconds", "2", "--in", place
+    )
     assert made["fsyncs_per_op"] == pytest.approx(1, rel=0.3)
 
 

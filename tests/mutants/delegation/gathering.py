@@ -93,7 +93,7 @@ def lookups_follow_past_the_backlog() -> None:
 @mutant("4: the same chain again", WHERE, f"{TESTS}::test_the_next_mount_sends_the_rest_once")
 def chains_replayed_as_new() -> None:
     """The next mount sends a chain in another session."""
-    wrap(Backlog._same_chain, lambda real, self, session, *rest: real(self, session[::-1], *rest))
+    wrap(Backlog._same_chain, lambda real, self, sending: real(self, sending._replace(session=sending.session[::-1])))
 
 
 @mutant("4: no chain without a note", WHERE, f"{TESTS}::test_a_full_journal_repeats_nothing")
