@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
@@ -40,6 +41,8 @@ REPORT_AFTER_S: Final = 2.0
 UNSTABLE_FILES_MAX: Final = 256
 """Each holds a descriptor.  Writes to further files are made stable at once."""
 _ATTRIBUTES_KEPT: Final = 4096
+_STEP_MAX_NS: Final = 4096
+"""Clocks move in ticks.  A step of each server's own keeps its clients from taking another's write for theirs."""
 _GUARDED_ATTEMPTS: Final = 8
 """Of a directory's SETATTR.  In a busy one no guard ever holds; but then the replicas have just answered so often."""
 
@@ -64,7 +67,8 @@ class FileData:
     ) -> None:
         self._service = service
         self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
-        self._files = Files(contents, self._cache, gathering=gathering)
+        step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
+        self._files = Files(contents, self._cache, None, lambda: WALL.after(WALL.now() + step_ns), gathering)
         self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""

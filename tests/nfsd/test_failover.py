@@ -9,6 +9,7 @@ import trio
 import trio.testing
 
 from qunfs.blocks.vault import Vault
+from qunfs.driver.wall_clock import WALL
 from qunfs.nfsd import arrival
 from qunfs.nfsd.arrival import RECENT_S, Arrivals, Late
 from qunfs.vfs import replicated
@@ -87,6 +88,13 @@ async def test_unstable_writes_are_dropped_once_the_file_has_changed(
     await trio.sleep(15)
     assert await new.contents(file) == await old.contents(file) == newer
     assert ok(await old.commit(file)).verifier != written.verifier
+
+
+async def test_a_write_has_another_time_than_a_mount_gives_in_the_same_tick(servers, file, monkeypatch):
+    tick = time.time_ns() + 10**9
+    monkeypatch.setattr(time, "clock_gettime_ns", lambda _: tick)
+    monkeypatch.setattr(WALL, "_last", 0)
+    assert tick + 1 < ok(await servers[0].put(file, b"x")).wcc.after.mtime < tick + 10**6
 
 
 async def test_a_server_that_works_alone_drops_nothing(servers, file, autojump_clock, monkeypatch):
