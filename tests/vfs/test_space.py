@@ -69,7 +69,7 @@ async def test_little_space_does_not_cut_an_append_in_two(mount, blocks):
     assert blocks.sent == 0
 
 
-async def test_a_write_fails_if_its_lock_is_lost_while_it_asks_for_space(mount, monkeypatch):
+async def test_a_write_fails_if_its_lock_is_lost_while_it_asks_for_space(mount, blocks, monkeypatch):
     one = mount()
     handle = await one.open(obj := await one.create())
     one.io.locker = locker = Mock(keepers={obj: None})
@@ -77,7 +77,7 @@ async def test_a_write_fails_if_its_lock_is_lost_while_it_asks_for_space(mount, 
     def lose(*_):
         locker.admits.side_effect = OSError(errno.EIO, "lock lost")
 
-    monkeypatch.setattr(one.io, "require_space", AsyncMock(side_effect=lose))
+    monkeypatch.setattr(blocks, "ask_for_space", AsyncMock(side_effect=lose))
     with pytest.raises(OSError, match="lock lost"):
         await one.io.write(handle, 0, b"late")
     assert not handle.file.dirty
