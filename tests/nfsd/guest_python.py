@@ -35,6 +35,7 @@ def pack_posix_suite(folder: Path) -> str:
     (folder / "tests/fuse").mkdir()
     shutil.copy(_TESTS / "fuse/conftest.py", folder / "tests/fuse")
     (folder / "tests/fuse/namespace.py").write_text("class Namespace: ...")  # unused, and would import all of qunfs
+    shutil.copy(_TESTS / "fuse/forking.py", folder / "tests/fuse")
     (folder / "tests/support").mkdir()
     shutil.copy(_TESTS / "support/programs.py", folder / "tests/support")
     (folder / "pytest.ini").touch()

@@ -17,7 +17,6 @@ from typing import Final
 
 import pytest
 
-from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from tests.posix.differences import DIFFERENCES
 from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 from tests.support.programs import done
@@ -90,7 +89,7 @@ def here(place: Path) -> Iterator[Path]:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """What is listed as different must be different."""
-    on_mounts = [each for each in DIFFERENCES if os.environ.get(HIDE_CALLERS) or not each.only_hidden]
+    on_mounts = [each for each in DIFFERENCES if os.environ.get("QUNFS_HIDE_CALLERS") or not each.only_hidden]
     listed = {
         (where, *test): difference
         for where, differences in (
