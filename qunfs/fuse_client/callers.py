@@ -43,7 +43,7 @@ GROUPS_LIFETIME_S: Final = 1.0
 """How long the groups of a process are believed.  Reading them costs more than the rest of a cached request."""
 
 PROCESSES_MAX: Final = 1024
-"""Of how many processes the groups are remembered."""
+"""The mount remembers the groups of so many processes."""
 
 _PROC: Final = Path("/proc")
 _FMODE_EXEC: Final = 0x20

@@ -10,14 +10,13 @@ from qunfs.protocol.model.errors import (
     OperationGivenUp,
     OperationRefused,
     OutcomeUnknown,
-    QunfsError,
     WrongClock,
 )
-from qunfs.vfs.errors import StatusError
+from qunfs.vfs.errors import FAILURES, StatusError
 
 log = logging.getLogger("qunfs.nfs")
 
-EXPECTED: Final = (StatusError, OSError, QunfsError)
+EXPECTED: Final = FAILURES
 
 _OF_ERRNO: Final = {
     errno.ENOSPC: nfsstat3.NFS3ERR_NOSPC,

@@ -426,7 +426,7 @@ class FileLayer:
                 except FAILURES as error:
                     failures.append(error)
                     is_elsewhere = isinstance(error, StatusError) and error.status is nfsstat3.NFS3ERR_REMOTE
-                    if is_elsewhere or file.object in self._errors.on_disk():  # No later sync can save these changes.
+                    if is_elsewhere or self._errors.is_on_disk(file.object):  # No later sync can save these changes.
                         file.mark_synced(changes)
         try:
             await self._store.syncing.sync_all(covers)  # These are the closed ones.

@@ -21,7 +21,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
@@ -163,7 +163,7 @@ class FileLocks:
         if not file.handles or file.removed:
             return
         with self._files.using(file.object):
-            with contextlib.suppress(StatusError, OSError, QunfsError):  # Whoever reads the file is going to hear why.
+            with contextlib.suppress(*FAILURES):  # Whoever reads the file is going to hear why.
                 await self._know(file)
                 if not file.may_have_old_pages:
                     return
@@ -171,7 +171,7 @@ class FileLocks:
 
     async def _drop_old_pages(self, file: OpenFile) -> None:
         if file.handles:
-            with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+            with self._files.using(file.object), contextlib.suppress(*FAILURES):
                 rebases = file.rebases
                 await self._pages.refresh(file)
                 file.note_fresh_pages(rebases)
@@ -189,7 +189,7 @@ class FileLocks:
                 if file.users:
                     with self._files.using(file.object):
                         await self._commit(file)
-            except (StatusError, OSError, QunfsError) as error:
+            except FAILURES as error:
                 if file.object == obj or isinstance(error, OperationGivenUp):  # Other writers hear by themselves.
                     raise
 
@@ -207,11 +207,11 @@ class FileLocks:
         """
         for file in self._files.all():
             if file.users and file.replicated is not None:
-                with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+                with self._files.using(file.object), contextlib.suppress(*FAILURES):
                     await self._pages.write_back(file)  # The fence refuses the pages of those who used the claim.
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
-                with self._files.using(file.object), contextlib.suppress(StatusError, OSError, QunfsError):
+                with self._files.using(file.object), contextlib.suppress(*FAILURES):
                     async with file.lock:
                         file.fence()
                         if file.dirty and not file.removed:

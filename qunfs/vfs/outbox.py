@@ -29,7 +29,7 @@ from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.operation import Answer, Call, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs import pauses
-from qunfs.vfs.errors import StatusError
+from qunfs.vfs.errors import FAILURES, StatusError
 
 log = logging.getLogger(__name__)
 
@@ -127,7 +127,7 @@ class Outbox:
     async def _repeat(self, entry: Entry) -> None:
         try:
             await self._repeating.repeat(entry, WALL.now())
-        except (StatusError, OSError, QunfsError) as error:
+        except FAILURES as error:
             entry.is_overtaken = False
             self._give_up(entry, error)
 

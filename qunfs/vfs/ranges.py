@@ -16,8 +16,7 @@ import trio
 
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import nfsstat3
-from qunfs.protocol.model.errors import QunfsError
-from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
@@ -137,7 +136,7 @@ class Ranges:
                         done, left = step.start + len(read), left - len(read)
                     if len(read) < len(step):
                         return done - offset
-        except (StatusError, OSError, QunfsError):
+        except FAILURES:
             if done == offset:
                 raise
         return done - offset

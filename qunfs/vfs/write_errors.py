@@ -137,6 +137,10 @@ class WriteErrors:
     def has(self, obj: int) -> bool:
         return obj in self._all()
 
+    def is_on_disk(self, obj: int) -> bool:
+        """Whether the folder's disk has lost writes of a file."""
+        return obj in self._all() and Gap.ON_DISK in self._losses[obj].gaps
+
     def on_disk(self) -> list[int]:
         """Return the files of which the folder's disk has lost writes."""
         return [obj for obj, loss in self._all().items() if Gap.ON_DISK in loss.gaps]
@@ -174,7 +178,7 @@ class WriteErrors:
 
     def require_saved(self, obj: int) -> None:
         """Raise EIO if the folder's disk has lost writes of a file, however well it syncs now."""
-        if (loss := self._all().get(obj)) and Gap.ON_DISK in loss.gaps:
+        if self.is_on_disk(obj):
             raise OSError(errno.EIO, _DISK_FAILED)
 
     def require_whole(self, obj: int) -> None:
