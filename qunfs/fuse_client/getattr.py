@@ -32,10 +32,11 @@ class AttributeReader:
         removed = self._files.removed_directory(inode)
         if removed is not None:
             return removed, self._cache.now()
-        cached = self._cache.fresh(inode)
-        if cached is not None:
-            return cached
-        asked = self._cache.now()
+        return self._cache.fresh(inode) or await self.fetch(inode, credentials)
+
+    async def fetch(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
+        """Ask the replicas for attributes.  Return them, and when they were asked for."""
+        file, asked = self._files.find(inode), self._cache.now()
         result = await self._service.getattr(credentials, inode)
         if file is not None and self.is_removed(file, result.status):
             return file.known, asked

@@ -4,6 +4,7 @@ import logging
 import os
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import pyfuse3
@@ -218,6 +219,10 @@ class NameLookup:
         asked, expected = self._cache.now(), self._names.object_at(parent, name)
         lease = self._files.gathering.lease_on(expected) if expected else b""
         result = await self._paths.lookup(parent, name, who, thread)
+        had = self._dentries.at(parent, name)
+        if had is not None and had.object != result.object and self._files.has_contents_here(had.object):
+            with suppress(StatusError):  # If another mount has removed that file, this deletes its contents.
+                await self._attributes.fetch(had.object, who)
         if result.status == nfsstat3.NFS3ERR_NOENT:
             self._directories.ahead.found_nothing(parent)
             if not self._revalidate or self._creation_flags(parent, who, thread):

@@ -119,6 +119,10 @@ class Files:
         """Whether the contents of a file are in a store of this mount's, or in none yet."""
         return attributes.store in self.stores
 
+    def has_contents_here(self, obj: int) -> bool:
+        """Whether the folder has bytes of a file that is not in use."""
+        return obj not in self._open and self._contents.has(obj)
+
     def _has_contents(self, file: OpenFile, attributes: fattr3) -> bool:
         """Whether the open contents are still the file's.  Another store, or blocks, may have taken over."""
         return self.is_here(attributes) and not (attributes.store == REPLICATED and file.local.fd is not None)
