@@ -157,12 +157,12 @@ def _nothing_real_beside_a_simulated_clock(request: pytest.FixtureRequest) -> No
     """
     if {"autojump_clock", "mock_clock"}.isdisjoint(request.fixturenames):
         return
-    from qunfs.vfs.attribute_cache import AttributeCache
+    from qunfs.vfs.inodes import Inodes
 
     patch = request.getfixturevalue("monkeypatch")
     patch.setattr(trio._core._run, "_r", random.Random(request.node.name))
-    _, *others = AttributeCache.__init__.__defaults__ or ()
-    patch.setattr(AttributeCache.__init__, "__defaults__", (trio.current_time, *others))
+    _, *others = Inodes.__init__.__defaults__ or ()
+    patch.setattr(Inodes.__init__, "__defaults__", (trio.current_time, *others))
 
 
 @pytest.fixture(scope="session")

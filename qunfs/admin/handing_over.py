@@ -7,7 +7,7 @@ from qunfs.cluster import Cluster
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import belonging
-from qunfs.vfs.contents import ContentStore, FolderInUse
+from qunfs.vfs.folder import ContentStore, FolderInUse
 
 
 def hand_over(folder: Path, loaded: Cluster) -> Path:

@@ -33,18 +33,36 @@ class Servers(Protocol):
         """The blocks of these names, checked."""
 
 
+class Gauge(Protocol):
+    """What the block servers have said of their space."""
+
+    def space(self) -> float:
+        """Return how many bytes can still be stored."""
+
+    def lack_of_space(self) -> OSError:
+        """Return the error for a write that does not fit."""
+
+    async def ask_for_space(self) -> None:
+        """Ask the block servers for their space again."""
+
+
 class Vault:
     """Blocks come back without the zeros at their end."""
 
     def __init__(
-        self, servers: Servers, seal: Seal, cache: BlockCache | None = None, for_shortening: Servers | None = None
+        self,
+        servers: Servers,
+        seal: Seal,
+        cache: BlockCache | None = None,
+        for_shortening: Servers | None = None,
+        unstored: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
         """``for_shortening``: the same servers, for puts that may use all of their reserve."""
         self.servers: Final = servers
         self.for_shortening: Final = for_shortening or servers
         self.seal: Final = seal
         self.cache: Final = BlockCache() if cache is None else cache
-        self.unstored: Callable[[bytes], bytes | None] = lambda _: None
+        self.unstored = unstored or (lambda _: None)
         """Finds a sealed block that is still on its way to the servers."""
         self._fetching: dict[bytes, trio.Event] = {}
         self._stacks: OrderedDict[bytes, pieces.Stack] = OrderedDict()

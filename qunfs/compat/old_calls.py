@@ -88,6 +88,12 @@ def job(new: Function, /, *args: Any, **kwargs: Any) -> Any:
     return new(*args, **kwargs)
 
 
+def files(new: Function, /, *args: Any, **kwargs: Any) -> Any:
+    """Two parameters had other names."""
+    today = {"cache": "inodes", "gathering": "write_back"}
+    return new(*args, **{today.get(name, name): value for name, value in kwargs.items()})
+
+
 def open_file(new: Function, /, *args: Any, **kwargs: Any) -> Any:
     """What is known of the contents were fields of the file itself."""
     from qunfs.vfs.open_file import LocalState, ReplicatedState

@@ -5,10 +5,10 @@ Importing this module gives ``OpenFile`` and ``Files`` their old members back.
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import fields
 from functools import wraps
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import pyfuse3
 
@@ -17,19 +17,25 @@ from qunfs.compat.old_mapped import is_write_back
 from qunfs.fuse_client import page_cache
 from qunfs.fuse_client.binding.handlers import errno_of
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
+from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs import local, open_file, roots
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import LocalState, OpenFile
 from qunfs.vfs.replication import Replication
 
 Void = Callable[[int], None]
 
+T = TypeVar("T")
+
 YIELD_EVERY: Final = 128
+TIMES_MAX: Final = 16_384
 
 _WERE_FUSE_ERRORS: Final = (nfsstat3.NFS3ERR_IO, nfsstat3.NFS3ERR_REMOTE, nfsstat3.NFS3ERR_STALE)
 
@@ -57,34 +63,32 @@ class Handle(open_file.Handle):
 
 
 class KernelCaches(page_cache.KernelCaches):
-    """With the sizes as they were kept then."""
+    """With the sizes and the grown files as they were kept then."""
 
-    def __init__(self, void: Void) -> None:
-        super().__init__(void)
-        self.sizes = KernelSizes()
+    def __init__(self, void: Void, inodes: Inodes) -> None:
+        super().__init__(void, inodes)
+        self.sizes, self.longer = KernelSizes(), set[int]()
 
     def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
         self.sizes.answered(obj, size)
+        self.longer.discard(obj)
         return super().answered(obj, size, find)
+
+    def grew(self, obj: int, /) -> None:
+        self.longer.add(obj)
+
+    def is_longer(self, obj: int) -> bool:
+        return obj in self.longer
 
     def old_handle(self, handle: open_file.Handle) -> Handle:
         members = {each.name: getattr(handle, each.name) for each in fields(handle)}
-        return Handle(**members, keeps_pages=self.keeps_pages(handle), rebases=self._rebases.pop(handle, 0))
-
-    def released(self, handle: open_file.Handle, /) -> None:
-        if isinstance(handle, Handle):
-            self._rebases[handle] = handle.rebases
-        super().released(handle)
+        return Handle(**members, keeps_pages=self.keeps_pages(handle))
 
     def truncated(self, obj: int, size: int, /) -> None:
         self.sizes.certain(obj, size)
 
     def written(self, obj: int, end: int, /) -> None:
         self.sizes.written(obj, end)
-
-    def forget(self, obj: int, /) -> None:
-        super().forget(obj)
-        self.sizes.forget(obj)
 
 
 class _Refusal(pyfuse3.FUSEError, StatusError):
@@ -124,18 +128,21 @@ class FileIO:
         self, service: MetadataService, contents: ContentStore, files: Files, void: Void, *, revalidate: bool = True
     ) -> None:
         before = _caches_of(files)
-        files.kernel = self._kernel = KernelCaches(void)
+        files.kernel = self._kernel = KernelCaches(void, files.inodes)
         self._kernel.sizes, self._kernel.longer = before.sizes, before.longer
-        self._layer = FileLayer(service, contents, files, self._replication, revalidate=revalidate)
-        inner: Any = self._layer._contents
+        if self._replication is not None:
+            files.replication = self._replication
+            files.stores.add(REPLICATED)
+            if files.write_back.outbox is not None:
+                self._replication.vault.unstored = files.write_back.outbox.find
+        self._layer = FileLayer(service, contents, files, revalidate=revalidate)
+        inner: Any = self._layer.contents
         self._contents = inner
         self._local: local.LocalContents = getattr(inner, "_local", inner)
 
     _open = _of_layer(FileLayer.open)
-    know = _of_layer(FileLayer.know)
     fetch_and_read = _of_layer(FileLayer.read)
     resize = truncate = _of_layer(FileLayer.truncate)  # today's AttributeWriter calls the second
-    set_with_changes = _of_layer(FileLayer.set_with_changes)
     flush = _of_layer(FileLayer.commit)
     fsync = _of_layer(FileLayer.fsync)
     release = _of_layer(FileLayer.release)
@@ -148,6 +155,19 @@ class FileIO:
     @on_lost_writes.setter
     def on_lost_writes(self, call: Callable[[], None] | None) -> None:
         self._local.on_lost_writes = call
+
+    @property
+    def contents(self) -> Any:
+        """Today's AttributeWriter asks for this."""
+        return self._contents
+
+    async def know(self, file: OpenFile, credentials: Credentials) -> None:
+        with _old_errors():
+            await self._contents.know(file, credentials)
+
+    async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
+        with _old_errors():
+            return await self._layer.contents.commit_with(file, new, credentials)
 
     async def sync(self, file: OpenFile) -> None:
         with _old_errors():
@@ -218,10 +238,11 @@ class ReplicatedIO(FileIO):
 
     async def find_end(self, handle: Handle) -> None:
         if self.may_be_outdated(handle.file):
-            await self._layer.before_unlink(handle.file, handle.credentials)  # which only follows the root
+            with suppress(StatusError):
+                await self._contents.fetch(handle.file, handle.credentials)
 
     def may_be_outdated(self, file: OpenFile) -> bool:
-        return self._layer.outdated(file.object) is not None
+        return self._layer.contents.may_be_outdated(file)
 
     def tell_loss(self, file: OpenFile) -> None:
         self._tell_loss(file)
@@ -234,7 +255,7 @@ class Roots(roots.Roots):
 
     def __init__(self, service: MetadataService, contents: ContentStore, files: Files, vault: Any, void: Void) -> None:
         super().__init__(service, contents, files, vault)
-        self._kernel = KernelCaches(void)
+        self._kernel = KernelCaches(void, files.inodes)
 
     def has_good_pages(self, file: OpenFile) -> bool:
         return self._kernel.keeps_pages(Handle(file, file.opener))
@@ -243,7 +264,7 @@ class Roots(roots.Roots):
         self._kernel.released(handle)
 
     def distrust_pages(self, file: OpenFile) -> None:
-        self._kernel.forget(file.object)
+        self._files.inodes.use(file.object).paged = None
 
 
 def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size: int) -> bool:
@@ -254,8 +275,13 @@ def leaves_time(file: OpenFile, writer: Credentials, fd: int, offset: int, size:
 def _caches_of(files: Files) -> KernelCaches:
     """Every table of open files kept what a kernel knows."""
     if not isinstance(files.kernel, KernelCaches):
-        files.kernel = KernelCaches(lambda _: None)
+        files.kernel = KernelCaches(lambda _: None, files.inodes)
     return files.kernel
+
+
+def _hold_anew(files: Files, attributes: fattr3) -> None:
+    files.forgotten(attributes.fileid)
+    files.hold(attributes.fileid, attributes)
 
 
 def _field_of(part: str, name: str, default: object = None) -> property:
@@ -276,6 +302,13 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         "drop_descriptor": lambda file: file.local.close(),
     },
     Files: {
+        "cache": property(lambda files: files.inodes),
+        "directory_removed": _hold_anew,
+        "removed_directory": lambda files, obj: (
+            files.find(obj).known if is_directory(obj) and files.is_held(obj) else None
+        ),
+        "forget_directory": lambda files, obj: files.forgotten(obj) if is_directory(obj) else None,
+        "gathering": property(lambda files: files.write_back),
         "longer": property(lambda files: _caches_of(files).longer),
         "kernel_sizes": property(lambda files: _caches_of(files).sizes),
     },

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from qunfs.fuse_client.setattr import changes_of
+from qunfs.fuse_client.attribute_requests import changes_of
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3
 
 _ABOUT_NS: Final = 10_000_000_000

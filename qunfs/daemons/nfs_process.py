@@ -9,6 +9,7 @@ import secrets
 import shlex
 import time
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +35,7 @@ from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
 from qunfs.host import mounts
 from qunfs.host.notifying import tell_ready
+from qunfs.host.processes import raise_descriptor_limit
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import Access
@@ -51,10 +53,10 @@ from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.contents import ContentStore, FolderInUse, raise_descriptor_limit
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.gathering import gathering
+from qunfs.vfs.folder import ContentStore, FolderInUse
 from qunfs.vfs.replication import outbox_of, replicating
+from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger("qunfs.nfs")
 
@@ -101,14 +103,15 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
         with contextlib.closing(await _contents(request)) as store:
             async with (
                 block_access(request.cluster, request.client) as (blocks, way),
-                gathering(core, mode, request.contents, store.identity, outbox_of(core, way)) as gathered,
+                writing_back(core, mode, request.contents, store.identity, outbox_of(core, way)) as write_back,
                 store.syncing.running(),
-                replicating(way, request.contents) as replication,
-                server_locks(service, client.index, store) as locks,
+                replicating(way, request.contents, write_back.outbox) as replication,
+                server_locks(
+                    service, client.index, store, partial(FileData, gathering=write_back, replication=replication)
+                ) as locks,
             ):
-                await gathered.recover(service, store)
+                await write_back.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
-                locks.data = FileData(locks.service, store, gathered, replication)
                 callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
                 manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)

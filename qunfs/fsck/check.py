@@ -19,7 +19,7 @@ from qunfs.scan.lagging import Lagging, by_server
 from qunfs.scan.namespace_database import Book
 from qunfs.scan.replica_status import ReplicaStatus
 from qunfs.scan.walk import Walk
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 
 
 def _silent(_text: str) -> None:

@@ -20,9 +20,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.scan.namespace_database import Book
 from qunfs.scan.walk import SUPERUSER, attributes_in, replies
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore, Found, compare, size_of
 from qunfs.vfs.journal import JournalFile
-from qunfs.vfs.recovery import Found, compare, size_of
 
 ASIDE: Final = "lost+found"
 

@@ -28,6 +28,7 @@ from qunfs.base.recent import remember
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.attributes import in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
+from qunfs.fuse_client.binding.interrupts import status_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.ids import is_directory
@@ -133,19 +134,11 @@ class CredentialCache:
 
     def _read(self, pid: int, uid: int, gid: int) -> Credentials | None:
         """A thread also counts as hidden while it acts for somebody else, as it does beneath overlayfs."""
-        status = _status_of(pid, self._proc)
+        status = status_of(pid, self._proc)
         ids = [int(status.get(name, [own])[-1]) for name, own in ((b"Uid", uid), (b"Gid", gid))]
         if b"Groups" not in status or ids != [uid, gid]:
             return None
         return Credentials(uid, gid, tuple(sorted(set(map(int, status[b"Groups"]))))[: DEFAULT_LIMITS.groups_max])
-
-
-def _status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
-    try:
-        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
-    except OSError:
-        return {}
-    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
 
 
 class Capability(IntFlag):
@@ -180,7 +173,7 @@ class Held:
 
 def held_by(thread: int, proc: Path = _PROC) -> Held | None:
     """Return the capabilities of a thread, or None if /proc shows none."""
-    effective, folder = int(_status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
+    effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
     try:
         return Held(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
     except OSError:
@@ -196,7 +189,7 @@ def _ids(table: Path) -> list[range]:
 def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
     """Return whether a caller may be able to change an object's mode as its owner can.  A hidden one may."""
     held = held_by(context.pid)
-    return not _status_of(context.pid, _PROC) if held is None else held.over(attributes, Capability.FOWNER)
+    return not status_of(context.pid, _PROC) if held is None else held.over(attributes, Capability.FOWNER)
 
 
 # --- what the kernel has checked --------------------------------------------------------------------------------------
@@ -364,7 +357,7 @@ class Callers:
     async def _reconsider(self, thread: int, who: Credentials, needs: Needs) -> tuple[Credentials, bool]:
         """Return a refused caller's present credentials, and whether it has capabilities for all that they lack."""
         shown = self._credentials.shown(thread, who.uid, who.gid)
-        who, asked = shown or who, self._files.cache.now()
+        who, asked = shown or who, self._files.inodes.now()
         try:
             present = [found for need in needs for found in await self._with_attributes(need, who)]
         except OperationRefused:  # this client may not look as user 0

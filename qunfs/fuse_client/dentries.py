@@ -7,21 +7,19 @@ until the mount returns its lease.
 
 import math
 import time
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from typing import Final
 
-import pyfuse3
 import trio
 
-from qunfs.base.recent import remember
-from qunfs.driver.holder import HoldingClient
+from qunfs.fuse_client.binding.attributes import void_in_kernel
 from qunfs.fuse_client.binding.notifications import can_expire, drop_name, expire_name, to_kernel
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.types import ftype3
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.vfs.files import Files
+from qunfs.vfs.inodes import Dentry
+from qunfs.vfs.namespace import KernelNames, Name
 
 _CLOCK_MONOTONIC_COARSE: Final = 6
 
@@ -37,8 +35,9 @@ SLACK_S: Final = 2.0
 MOVED_S: Final = 0.1
 """This replaces SLACK_S for a name that the kernel is known to have lost."""
 
-OBJECTS_MAX: Final = 65_536
-"""The names of so many objects are remembered, in about 30 MiB."""
+JUST_NOW_S: Final = 0.01
+"""An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
+
 NAMES_OF_OBJECT_MAX: Final = 8
 
 DROP_S: Final = 1.0
@@ -48,83 +47,54 @@ _NAMES_AT_ONCE: Final = 28
 _CAN_EXPIRE: Final = can_expire()
 
 
-@dataclass(eq=False, slots=True)
-class Dentry:
-    """A name in a directory, and the object that the kernel takes it for."""
-
-    directory: int
-    name: bytes
-    object: int
-    asked: float = -math.inf
-    """This is when the request was sent that confirmed the name last."""
-    until: float = -math.inf
-    """Until then the kernel may use the name without a LOOKUP."""
-    found: float = -math.inf
-    """This is when a LOOKUP last gave the name to a system call."""
-    lease: bytes = b""
-    """The object was delegated under this lease when the name was confirmed, so no other client has renamed it."""
-
-    @property
-    def used(self) -> float:
-        """No system call has come by the name after this time."""
-        return max(self.until, self.found)
-
-    def end_by(self, moment: float) -> None:
-        self.until, self.found = min(self.until, moment), min(self.found, moment)
-
-
-def void_in_kernel(inode: int) -> bool:
-    """Have the kernel ask for attributes again before it uses them.  Return whether it knows the inode."""
-    try:
-        pyfuse3.invalidate_inode(inode, attr_only=True)
-    except OSError:
-        return False
-    return True
-
-
-class Dentries:
+class Dentries(KernelNames):
     """The mount's picture of the kernel's names.  A file has at most one name that the kernel may use unasked."""
 
     def __init__(self, files: Files, entry_timeout: float, *, revalidate: bool = True, top: int = ROOT) -> None:
         """Without ``revalidate`` the kernel keeps every name for ``entry_timeout``."""
-        self._files, self._now, self._top = files, files.cache.now, top
+        self._files, self._now, self._top = files, files.inodes.now, top
         self._timeout, self._revalidate = entry_timeout, revalidate
-        self._named: dict[tuple[int, bytes], Dentry] = {}
-        """The kernel has these names, expired or not."""
-        self._of: OrderedDict[int, list[Dentry]] = OrderedDict()
-        """This also has names that the kernel has dropped, since a system call may have passed them before."""
-        self._kept: OrderedDict[Dentry, None] = OrderedDict()
-        """These names have had a time-out lately."""
-        self._filled: OrderedDict[int, float] = OrderedDict()
-        """This says when each directory was last seen with an entry."""
+        self._inodes, self._named = files.inodes, files.inodes.named
         self._outdated = -math.inf
         self._expiring = trio.Lock()
-        self._client: HoldingClient | None = None
         self._lease_needed_until = -math.inf
+        self._client = files.write_back.client if _CAN_EXPIRE else None  # Older kernels cannot give names up in time.
+        if self._client is not None:
+            self._client.holder.is_lease_needed = self._is_lease_needed
 
     def at(self, directory: int, name: bytes) -> Dentry | None:
         return self._named.get((directory, name))
 
-    def of(self, obj: int) -> list[Dentry]:
-        """Return the names of an object, with the latest at the end."""
-        return self._of.get(obj, [])
+    def of(self, obj: int) -> tuple[Dentry, ...]:
+        """Return the names of an object, also those that the kernel has dropped: a call may have passed them before."""
+        inode = self._inodes.get(obj)
+        return () if inode is None else inode.names
 
     def has(self, dentry: Dentry) -> bool:
         """Return whether the kernel has not dropped a name."""
         return self.at(dentry.directory, dentry.name) is dentry
 
     def is_delegated(self, dentry: Dentry) -> bool:
-        return bool(dentry.lease) and dentry.lease == self._files.gathering.lease()
+        return bool(dentry.lease) and dentry.lease == self._files.write_back.lease()
+
+    def looked_up(self, obj: int, thread: int, *, writes: bool) -> float | None:
+        """Return when this open has asked for its name, if it has.  A guess is enough only if it does not write."""
+        for dentry in self.of(obj)[-1:]:
+            opener, dentry.opener = dentry.opener, None
+            if opener in ((thread, True), (thread, writes)) and self._now() - dentry.found < JUST_NOW_S:
+                return dentry.asked
+        return None
 
     def has_entries(self, directory: int) -> bool:
         """Return whether a directory was lately seen with an entry.  An empty one can be removed without a wait."""
-        return self._filled.get(directory, -math.inf) + FILLED_S > self._now()
+        inode = self._inodes.get(directory)
+        return inode is not None and inode.filled + FILLED_S > self._now()
 
     def above(self, objects: Iterable[int], is_used: Callable[[Dentry], bool]) -> list[Dentry]:
         """Return the used names of these objects, of their directories, and so on upwards."""
         reached, found = list(objects), []
         for obj in reached:
-            for dentry in self._of.get(obj, ()):
+            for dentry in self.of(obj):
                 if is_used(dentry):
                     found.append(dentry)
                     if dentry.directory not in reached:
@@ -134,7 +104,7 @@ class Dentries:
     def may_be_below(self, directory: int, obj: int) -> bool:
         """Return False only if all known names of an object lead to the mount's top without that directory."""
         reached = {obj, *[dentry.directory for dentry in self.above([obj], lambda _: True)]}
-        return directory in reached or self._top not in reached or bool(reached - {self._top} - self._of.keys())
+        return directory in reached or self._top not in reached or not all(map(self.of, reached - {self._top}))
 
     # --- names that the kernel gets and loses -------------------------------------------------------------------------
 
@@ -147,7 +117,7 @@ class Dentries:
         obj, asked, now = dentry.object, dentry.asked, self._now()
         until = asked + self._timeout
         if self._revalidate:
-            if not is_directory(obj) and any(other.until > now - SLACK_S for other in self._of[obj][:-1]):
+            if not is_directory(obj) and any(other.until > now - SLACK_S for other in self.of(obj)[:-1]):
                 return 0.0
             if asked + KEPT_S > now and self._keeps_lease_for(obj):
                 until = min(until, now + DELEGATED_S)
@@ -158,15 +128,8 @@ class Dentries:
                 return 0.0
         if until <= now or asked < self._outdated:
             return 0.0
-        self._note_kept(dentry, until + BELIEF_S - KEPT_S)
+        dentry.until = max(dentry.until, until + BELIEF_S - KEPT_S)
         return until - now
-
-    def _note_kept(self, dentry: Dentry, until: float) -> None:
-        kept, now = self._kept, self._now()
-        while kept and next(iter(kept)).until <= now:
-            kept.popitem(last=False)
-        dentry.until = max(dentry.until, until)
-        remember(kept, dentry, None, OBJECTS_MAX)
 
     def bind(self, directory: int, name: bytes, obj: int, asked: float, lease: bytes = b"") -> Dentry:
         """Note that the kernel gets a name which held at ``asked``."""
@@ -174,11 +137,11 @@ class Dentries:
         if dentry is None or dentry.object != obj:
             dentry = self._named[directory, name] = Dentry(directory, name, obj)
         dentry.asked, dentry.lease = max(asked, dentry.asked), lease or dentry.lease
-        remember(self._filled, directory, max(asked, self._filled.get(directory, asked)))
-        others = [other for other in self._of.pop(obj, ()) if other is not dentry]
-        self._of[obj] = [*self._still_needed(others, dentry), dentry] if others else [dentry]
-        while len(self._of) > OBJECTS_MAX and self._forget_oldest():
-            pass
+        parent = self._inodes.use(directory)
+        parent.filled = max(asked, parent.filled)
+        inode = self._inodes.use(obj)
+        others = [other for other in inode.names if other is not dentry]
+        inode.names = (*self._still_needed(others, dentry), dentry) if others else (dentry,)
         return dentry
 
     def _still_needed(self, others: list[Dentry], new: Dentry) -> list[Dentry]:
@@ -188,47 +151,42 @@ class Dentries:
             for other in others:
                 other.end_by(past + MOVED_S)
                 if other.directory == new.directory:
-                    self._drop(other)
+                    self._inodes.unname(other)
         others = [other for other in others if self.has(other) or other.used > past]
         if len(others) >= NAMES_OF_OBJECT_MAX:
             others.remove(oldest := min(others, key=lambda other: (other.until > past, other.used)))
-            self._drop(oldest)
+            self._inodes.unname(oldest)
         return others
-
-    def _forget_oldest(self) -> bool:
-        obj, dentries = next(iter(self._of.items()))
-        if self._revalidate and any(dentry.used > self._now() - SLACK_S for dentry in dentries):
-            return False
-        for dentry in self._of.pop(obj):
-            self._drop(dentry)
-        return True
-
-    def _drop(self, dentry: Dentry) -> None:
-        if self.has(dentry):
-            del self._named[dentry.directory, dentry.name]
 
     def refuse(self, directory: int, name: bytes) -> Dentry | None:
         """Note that a LOOKUP fails.  The kernel then drops the name, which is returned if it had one."""
         return self._named.pop((directory, name), None)
 
     def remove(self, directory: int, name: bytes) -> Dentry | None:
-        """Note that this mount has taken a name away, and return what the kernel had there."""
+        """Return what the kernel had at a name that this mount has taken away."""
         if dentry := self._named.pop((directory, name), None):
-            self._of[dentry.object].remove(dentry)
-            if not self._of[dentry.object]:
-                del self._of[dentry.object]
+            inode = self._inodes.use(dentry.object)
+            inode.names = tuple(other for other in inode.names if other is not dentry)
         return dentry
+
+    def made(self, directory: int, name: bytes, obj: int, asked: float) -> Dentry:
+        return self.bind(directory, name, obj, asked, self._files.write_back.lease_on(obj))
+
+    def renamed(self, source: Name, target: Name, obj: int, swapped: int, asked: float) -> None:
+        moved, replaced = self.remove(*source), self.remove(*target)
+        self.move(moved, *target, obj, asked)
+        if swapped:
+            self.move(replaced, *source, swapped, asked)
 
     def move(self, dentry: Dentry | None, directory: int, name: bytes, obj: int, asked: float) -> None:
         """Note that this mount has renamed ``obj``.  The kernel moves its entry, even if that is of another object."""
         if dentry is None or dentry.object == obj:
-            moved = self.bind(directory, name, obj, asked, self._files.gathering.lease_on(obj))
+            moved = self.made(directory, name, obj, asked)
         else:
             moved = self.bind(directory, name, dentry.object, -math.inf)
-        self._note_kept(moved, self._now() + BELIEF_S if dentry is None else dentry.until)
+        moved.until = max(moved.until, self._now() + BELIEF_S if dentry is None else dentry.until)
 
     def doubt(self, obj: int) -> None:
-        """Note that nobody knows what an update of this mount has done to an object."""
         for dentry in self.of(obj):
             dentry.lease = b""
         self.void(obj)
@@ -243,7 +201,7 @@ class Dentries:
         return void_in_kernel(self._inode(obj))
 
     def may_hold(self, obj: int) -> bool:
-        """Return whether the kernel is yet to forget a removed file.  Outdated names must not delay that."""
+        """Outdated names of a removed object must not keep the kernel from forgetting it, so they are dropped."""
         for notification in self._drops(obj, self.of(obj)):
             to_kernel.send_soon(notification)
         return self.void(obj)
@@ -257,12 +215,12 @@ class Dentries:
             with trio.move_on_after(DROP_S):
                 await to_kernel.send(notification)
 
-    def _drops(self, obj: int, dentries: list[Dentry]) -> list[bytes]:
+    def _drops(self, obj: int, dentries: Iterable[Dentry]) -> list[bytes]:
         """Spare a name that leads to something else by now, or what is mounted below it would be detached."""
         hint = self._files.names.object_at
         dentries = [each for each in dentries if self.has(each) and hint(each.directory, each.name) in (None, obj)]
         for dentry in dentries:
-            self._drop(dentry)
+            self._inodes.unname(dentry)
         if not dentries or not self.void(obj):
             return []
         return [drop_name(self._inode(dentry.directory), dentry.name) for dentry in dentries]
@@ -272,7 +230,8 @@ class Dentries:
         async with self._expiring:  # or a second caller would return before the first one's names are gone
             self._files.names.outdate()
             self._outdated = now = self._now()
-            cached = [each for each in self._kept if _CAN_EXPIRE and each.until > now and self.has(each)]
+            young = self._inodes.used_within(self._timeout + BELIEF_S) if _CAN_EXPIRE else ()
+            cached = [each for _, inode in young for each in inode.names if each.until > now and self.has(each)]
             cached = [each for each in cached if not (lease and each.lease == lease)]
             for first in range(0, len(cached), _NAMES_AT_ONCE):
                 some = cached[first : first + _NAMES_AT_ONCE]
@@ -282,12 +241,6 @@ class Dentries:
                     dentry.end_by(self._now())
 
     # --- leases -------------------------------------------------------------------------------------------------------
-
-    def use_leases(self, client: HoldingClient) -> None:
-        """Let the kernel keep delegated names.  Older kernels cannot be made to give them up in time."""
-        if _CAN_EXPIRE:
-            self._client = client
-            client.holder.is_lease_needed = self._is_lease_needed
 
     def _keeps_lease_for(self, obj: int) -> bool:
         return self._client is not None and self._client.stays_delegated(obj, DELEGATED_S + BELIEF_S)

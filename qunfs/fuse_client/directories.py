@@ -9,13 +9,8 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
-import pyfuse3
-
-from qunfs.fuse_client.binding.attributes import unknown_entry
-from qunfs.fuse_client.dentries import Dentries
-from qunfs.fuse_client.getattr import AttributeReader
-from qunfs.fuse_client.prefetch import DOTS, Ahead, Page, Pages, Removals, named, shows_ids
 from qunfs.fuse_client.prefetch import PAGE_BYTES as PAGE_BYTES
+from qunfs.fuse_client.prefetch import Ahead, Page, Pages, Removals, named, shows_ids
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -39,7 +34,7 @@ class OpenDirectory:
     page: tuple[entryplus3, ...] = ()
     eof: bool = False
     asked: float = 0.0
-    """This is when the page was asked for, by the attribute cache's clock."""
+    """This is when the page was asked for, by the inodes' clock."""
     position: dict[int, int] = field(default_factory=dict)
     """This says where in the page the listing goes on after a cookie."""
     _: KW_ONLY  # releases differ in the order of the rest
@@ -61,9 +56,7 @@ class Directories:
     """The open directories of a mount."""
 
     def __init__(self, service: MetadataService, files: Files, names: NameCache) -> None:
-        self._service = service
-        self._files = files
-        self._names = names
+        self._service, self._files, self._names = service, files, names
         self._open: dict[int, set[OpenDirectory]] = {}
         self.pages: Final = Pages(service, files)
         self.ahead: Final = Ahead(service, files, self.pages)
@@ -105,7 +98,7 @@ class Directories:
         """List a small directory in which lookups keep finding nothing, so that the next ones need not ask."""
         if not self._names.wants_listing(obj):
             return
-        asked = self._files.cache.now()
+        asked = self._files.inodes.now()
         result = await self._service.readdir(credentials, obj, 0, COOKIE_VERIFIER, SMALL_BYTES)
         if result.status != nfsstat3.NFS3_OK or not shows_ids(result.dir_attributes, credentials):
             return  # the user may search it but not read it, or the other way round
@@ -115,8 +108,8 @@ class Directories:
             self._names.listed(obj, mark)
 
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
-        asked, who, obj = self._files.cache.now(), directory.credentials, directory.object
-        names = await self.pages.names(who, obj, cookie, PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES)
+        asked, who, obj = self._files.inodes.now(), directory.credentials, directory.object
+        names = await self._service.page(who, obj, cookie, PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES)
         check(names.status)
         self.ahead.listed(who, names, walks=False)
         self._turn_to(directory, cookie, await self.pages.complete(who, obj, names, asked))
@@ -138,24 +131,3 @@ class Directories:
         directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}
         if cookie:
             directory.position[cookie] = 0
-
-
-class DirectoryReader:
-    """Fills the kernel's buffer with entries and their attributes."""
-
-    def __init__(self, directories: Directories, attributes: AttributeReader, dentries: Dentries) -> None:
-        self._directories, self._attributes, self._dentries = directories, attributes, dentries
-
-    async def readdir(self, listing: OpenDirectory, start_id: int, token: pyfuse3.ReaddirToken) -> None:
-        """Reply with as many entries after the cookie ``start_id`` as fit."""
-        entries, asked = await self._directories.after(listing, start_id)
-        for entry in entries:
-            if (found := entry.name_attributes) is None:
-                shown = unknown_entry(entry.fileid, entry.type)
-            else:
-                shown = self._attributes.entry(*self._attributes.newest(found, asked))
-                if entry.name not in DOTS:
-                    dentry = self._dentries.bind(listing.object, entry.name, entry.fileid, asked)
-                    shown.entry_timeout = self._dentries.keep(dentry, found.type, listing.thread)
-            if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
-                return

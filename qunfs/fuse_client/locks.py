@@ -9,7 +9,8 @@ from typing import Any, Final
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.binding.requests import Conflict, LockRequest
+from qunfs.fuse_client.binding.handlers import Conflict, LockRequest
+from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.purposes import call_of
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock
@@ -17,7 +18,6 @@ from qunfs.locks.table import Request
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.locking import FileLocks
-from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.open_file import Handle
 
 _WAL_RANGE: Final = (128, 129)
@@ -36,8 +36,8 @@ _Owner = tuple[int, Kind]
 class MountLocks:
     """This answers the kernel's requests about locks."""
 
-    def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], names: NameCache) -> None:
-        self._locks, self._locker, self._handles, self._names = locks, locks.locker, handles, names
+    def __init__(self, locks: FileLocks, handles: Mapping[int, Handle], dentries: Dentries) -> None:
+        self._locks, self._locker, self._handles, self._dentries = locks, locks.locker, handles, dentries
         self.owners: Final[dict[int, dict[_Owner, int]]] = {}
         """For each file, this maps the owners that may have locks on it to the handle that each has last locked
         through.
@@ -98,8 +98,8 @@ class MountLocks:
         return Lock(obj, (request.owner, kind), start, end, exclusive, kind, request.pid, stays_here=is_wal)
 
     def _may_be_wal_index(self, obj: int) -> bool:
-        name = self._names.name_of(obj)
-        return name is None or name.endswith(_WAL_SUFFIX)
+        names = self._dentries.of(obj)
+        return not names or any(each.name.endswith(_WAL_SUFFIX) for each in names)
 
     async def _outcome(self, asked: Request, request: LockRequest) -> Lock | None:
         if not asked.is_done:
@@ -123,8 +123,8 @@ class MountLocks:
 
         Removing it hands the lock over, since the next holder locks a new file.
         """
-        obj = self._names.object_at(directory, name)
-        if obj in self.owners and (users := {lock.uid for lock in self._locker.held(obj)}):
+        dentry = self._dentries.at(directory, name)
+        if dentry and dentry.object in self.owners and (users := {it.uid for it in self._locker.held(dentry.object)}):
             await self._locks.settle(0, users)
 
     # --- closing: the kernel sends no unlock --------------------------------------------------------------------------

@@ -9,7 +9,6 @@ import select
 import stat
 import threading
 from collections.abc import Callable
-from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,16 +24,16 @@ from qunfs.fuse_client.callers import CredentialCache
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.host import mounts
 from qunfs.host.fuse_checks import DEVICE as DEVICE
-from qunfs.host.processes import followed
+from qunfs.host.processes import followed, raise_descriptor_limit
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.contents import ContentStore, raise_descriptor_limit
-from qunfs.vfs.gathering import gathering
-from qunfs.vfs.locking import locking
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.locking import running_locker, seat_of_mount
 from qunfs.vfs.replication import BlockAccess, outbox_of, replicating
+from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger(__name__)
 
@@ -48,7 +47,7 @@ FINISH_S: Final = 2.0
 """How long requests under way may take to finish once the mount is to end."""
 
 FINAL_REPORT_S: Final = 5.0
-"""How long sizes of files that are still open may take to be reported at the end; the next mount reports the rest."""
+"""How long the files that are still open at the end may take to be committed."""
 
 _REASONS: Final = {
     nfsstat3.NFS3ERR_NOENT: "does not exist; make it on a mount of the whole tree",
@@ -126,34 +125,35 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (
-                gathering(client, mode, contents, store.identity, outbox_of(client, blocks)) as gathered,
+                writing_back(client, mode, contents, store.identity, outbox_of(client, blocks)) as write_back,
                 store.syncing.running(),
-                replicating(blocks, contents, for_mount=True) as replication,
-                nullcontext()
-                if client is None or options.local_locks
-                else locking(service, client.index, store, f"mount {mountpoint}") as locks,
+                replicating(blocks, contents, write_back.outbox, for_mount=True) as replication,
             ):
-                await gathered.recover(service, store)
+                await write_back.recover(service, store)
                 top = await find_top(service, options.subdir)
-                operations = QunfsOperations(
-                    service if locks is None else locks.service,
-                    store,
-                    attr_timeout=options.attr_timeout,
-                    entry_timeout=options.entry_timeout,
-                    revalidate=options.revalidate,
-                    gathering=gathered,
-                    replication=replication,
-                    noatime="noatime" in options.flags,
-                    top=top,
-                )
-                await operations.recover()
-                if client is not None:
-                    operations.dentries.use_leases(client)
-                if locks is not None:
-                    operations.use_locks(locks)
-                if gauges is not None:
-                    gauges["open files"] = operations.open_files
-                await _Session(operations, mountpoint, give_up).run(options, top, on_ready)
+
+                def make(tasks: trio.Nursery) -> QunfsOperations:
+                    seat = None
+                    if client is not None and not options.local_locks:
+                        seat = seat_of_mount(client.index, store, f"mount {mountpoint}", tasks)
+                    return QunfsOperations(
+                        service,
+                        store,
+                        attr_timeout=options.attr_timeout,
+                        entry_timeout=options.entry_timeout,
+                        revalidate=options.revalidate,
+                        gathering=write_back,
+                        replication=replication,
+                        noatime="noatime" in options.flags,
+                        top=top,
+                        seat=seat,
+                    )
+
+                async with running_locker(make) as operations:
+                    await operations.recover()
+                    if gauges is not None:
+                        gauges["open files"] = operations.open_files
+                    await _Session(operations, mountpoint, give_up).run(options, on_ready)
         finally:
             store.close()
     finally:
@@ -215,10 +215,10 @@ class _Session:
         self._detached = False
         self._device: str | None = None
 
-    async def run(self, options: MountOptions, top: int, on_ready: Callable[[], None]) -> None:
+    async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
         """Mount, serve, unmount."""
-        has_locks = self._operations.locks is not None
-        device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), top=top, locks=has_locks)
+        has_locks = self._operations.locker is not None
+        device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), locks=has_locks)
         self._device = mounts.device_at(self._mountpoint)
         try:
             async with trio.open_nursery() as nursery:

@@ -1,26 +1,41 @@
-"""LOOKUP: where a name becomes an object, from the name cache if that is safe, otherwise from the service."""
+"""Where a name becomes an object: in a LOOKUP, or in an open by a name that the kernel has kept.
 
+Both go by the caches if that is safe, and otherwise ask the service.
+"""
+
+import errno
 import logging
 import os
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import pyfuse3
 
 from qunfs.base.recent import remember
+from qunfs.compat.old_names import attributes_of
+from qunfs.fuse_client.attribute_requests import AttributeReader
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.callers import SUPERUSER
-from qunfs.fuse_client.dentries import KEPT_S, Dentries, Dentry
+from qunfs.fuse_client.dentries import KEPT_S, Dentries
 from qunfs.fuse_client.directories import Directories
-from qunfs.fuse_client.getattr import AttributeReader
 from qunfs.fuse_client.paths import Paths
 from qunfs.fuse_client.prefetch import DOTS
-from qunfs.fuse_client.purposes import Purpose, flags_of_creation, is_of_new_name, is_on_the_way, purpose_of
+from qunfs.fuse_client.purposes import (
+    Purpose,
+    flags_of_creation,
+    has_o_trunc,
+    is_of_new_name,
+    is_on_the_way,
+    is_opening,
+    purpose_of,
+)
 from qunfs.nfs.beliefs import BELIEVED_TYPES
-from qunfs.nfs.types import fattr3, ftype3, nfsstat3
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import SEARCH, WRITE, granted
@@ -28,45 +43,16 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import GONE, StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.inodes import Dentry
+from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import ABSENT
+from qunfs.vfs.open_file import Handle, OpenFile
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger(__name__)
 
-JUST_NOW_S: Final = 0.01
-"""An open reaches the file system this soon after the lookup of its name, unless the machine is busy."""
-
 _WALKED_MAX: Final = 32
-
-
-class LastLookup:
-    """The latest LOOKUP or GETATTR that went to the service.  An open that follows at once reuses its attributes."""
-
-    def __init__(self, now: Callable[[], float]) -> None:
-        self._now = now
-        self._last = (0, 0, 0.0)
-        self._purpose: Purpose | None = None
-        self._answered = 0.0
-
-    def record(self, inode: int, pid: int, asked: float, purpose: Purpose | None = None) -> None:
-        """Note that attributes were fetched for a thread.  Only a LOOKUP has a ``purpose``."""
-        if pid:  # 0 stands for all outside the mount's pid namespace
-            self._last, self._purpose, self._answered = (inode, pid, asked), purpose, self._now()
-
-    def of_open(self, inode: int, pid: int, *, writes: bool) -> float | None:
-        """Return when this open has asked for its name, if it has.  A guess is enough only if it does not write."""
-        purpose, self._purpose = self._purpose, None
-        is_own = purpose is Purpose.OPENS or (purpose is Purpose.UNKNOWN and not writes)
-        is_next = self._last[:2] == (inode, pid) and self._now() - self._answered < JUST_NOW_S
-        return self._last[2] if is_own and is_next else None
-
-    def was_just_now(self, inode: int, pid: int) -> bool:
-        """Return whether the latest request was most likely part of the open(2) that arrives now.
-
-        An open begins with a LOOKUP or, if the kernel knows the name, with the GETATTR of its permission check.
-        If the guess is wrong, the process sees attributes that are at most JUST_NOW_S old.
-        """
-        last_inode, last_pid, asked = self._last
-        return inode == last_inode and pid == last_pid and self._now() - asked < JUST_NOW_S
 
 
 class _Found(NamedTuple):
@@ -76,6 +62,8 @@ class _Found(NamedTuple):
     asked: float
     bound: float
     lease: bytes = b""
+    purpose: Purpose | None = None
+    """If the replicas were asked for this very LOOKUP, this is what it is for."""
 
 
 class NameLookup:
@@ -88,14 +76,12 @@ class NameLookup:
         files: Files,
         directories: Directories,
         attributes: AttributeReader,
-        last_lookup: LastLookup,
         *,
         revalidate: bool,
     ) -> None:
         self._paths, self._dentries, self._files = paths, dentries, files
-        self._directories, self._attributes, self._last_lookup = directories, attributes, last_lookup
-        self._revalidate = revalidate
-        self._cache, self._names = files.cache, files.names
+        self._directories, self._attributes, self._revalidate = directories, attributes, revalidate
+        self._inodes, self._names = files.inodes, files.names
         self._own = Credentials(os.geteuid(), os.getegid())
         self._walked: OrderedDict[Dentry, None] = OrderedDict()
         """These are the directories that were looked up last."""
@@ -105,7 +91,7 @@ class NameLookup:
         hint = self._names.hint(parent, name)
         if hint or len(name) > NAME_MAX or name in DOTS:  # a name that was there has to leave the caches
             return False
-        if not self._files.gathering.lacks(parent, name, credentials):
+        if not self._files.write_back.lacks(parent, name, credentials):
             return False
         if hint is None:  # a rename to it need not ask
             self._names.learn(parent, name, ABSENT)
@@ -114,7 +100,7 @@ class NameLookup:
 
     async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
         """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has to walk its path again."""
-        paths, dentries, arrival = self._paths, self._dentries, self._cache.now()
+        paths, dentries, arrival = self._paths, self._dentries, self._inodes.now()
         if dentries.at(parent, name) in paths.leaving and (kept := await self.kept(parent, name)):
             return kept
         walks_again = paths.walks_again(thread)
@@ -134,7 +120,8 @@ class NameLookup:
         if is_directory(obj):
             await dentries.make_way(parent, obj)
         dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
-        dentry.found = self._cache.now()
+        dentry.found, may_open = self._inodes.now(), thread and found.purpose in (Purpose.OPENS, Purpose.UNKNOWN)
+        dentry.opener = (thread, found.purpose is Purpose.OPENS) if may_open else None
         if walks_again:  # a name that is not cached needs no question, which could fail the last attempt
             paths.arrived(thread, obj)
         else:
@@ -145,14 +132,14 @@ class NameLookup:
 
     async def _cached(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found | None:
         """Answer from the caches, if need be after a round trip that also serves the next lookups."""
-        dentry, ahead, began = self._dentries.at(parent, name), self._directories.ahead, self._cache.now()
+        dentry, ahead, began = self._dentries.at(parent, name), self._directories.ahead, self._inodes.now()
         found = self._from_cache(parent, name, who, thread, began)
         if dentry is not None and self._paths.checks:
             if found is None and self._lacks_only_name(dentry.object, thread):
                 if dentry not in await self._paths.wrong_among(self._way_down(dentry), who):
                     found = self._from_cache(parent, name, who, thread, began)
-                    if is_directory(dentry.object):
-                        self._last_lookup.record(dentry.object, thread, began, purpose_of(thread))
+                    if found and is_directory(dentry.object):
+                        found = found._replace(purpose=purpose_of(thread))
             elif found and found.bound + KEPT_S <= began and dentry in self._walked:  # or each stat would look it up
                 ahead.confirm(self._paths, self._way_down(dentry), who)
         if found is None and await ahead.missed(parent, name, who, thread):
@@ -162,8 +149,8 @@ class NameLookup:
     def _lacks_only_name(self, obj: int, thread: int) -> bool:
         """Return whether the cached attributes will do for a LOOKUP once its name is confirmed."""
         if is_directory(obj):
-            return self._cache.fresh(obj) is not None
-        return self._cache.newest(obj) is not None and purpose_of(thread) is Purpose.REMOVES
+            return self._inodes.fresh(obj) is not None
+        return self._inodes.newest(obj) is not None and purpose_of(thread) is Purpose.REMOVES
 
     def _way_down(self, top: Dentry) -> list[Dentry]:
         """Return a directory's name and those last walked below it, which the kernel will probably ask for next."""
@@ -186,15 +173,15 @@ class NameLookup:
             if not self._may_answer_absent(parent, name, who, thread):
                 return None
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
-        held = self._cache.newest(known.object)
+        held = self._inodes.newest(known.object)
         if held is None:
             return None
         attributes, asked = held
-        if self._cache.left(asked) <= 0 and (known.sticky or not _owns(who, attributes)):
+        if self._inodes.left(asked) <= 0 and (known.sticky or not _owns(who, attributes)):
             return None
         dentry = self._dentries.at(parent, name)
         if dentry is not None and dentry.object == known.object and self._dentries.is_delegated(dentry):
-            return _Found(attributes, asked, self._cache.now())
+            return _Found(attributes, asked, self._inodes.now())
         may_answer = not self._revalidate or known.asked >= began or self._may_answer(attributes, known.asked, thread)
         return _Found(attributes, asked, known.asked) if may_answer else None
 
@@ -207,7 +194,7 @@ class NameLookup:
         purpose = purpose_of(thread)
         if purpose is Purpose.LOOKS:
             return True
-        if bound + KEPT_S <= self._cache.now() or found.type not in BELIEVED_TYPES:
+        if bound + KEPT_S <= self._inodes.now() or found.type not in BELIEVED_TYPES:
             return False
         if found.type is ftype3.NF3DIR:
             may_be_gone = purpose in (Purpose.CLAIMS, Purpose.UNKNOWN) or not self._dentries.has_entries(found.fileid)
@@ -216,8 +203,8 @@ class NameLookup:
 
     async def _from_service(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found:
         """Send a LOOKUP and cache what it finds.  Raises StatusError if it fails."""
-        asked, expected = self._cache.now(), self._names.object_at(parent, name)
-        lease = self._files.gathering.lease_on(expected) if expected else b""
+        asked, expected = self._inodes.now(), self._names.object_at(parent, name)
+        lease = self._files.write_back.lease_on(expected) if expected else b""
         result = await self._paths.lookup(parent, name, who, thread)
         had = self._dentries.at(parent, name)
         if had is not None and had.object != result.object and self._files.has_contents_here(had.object):
@@ -236,8 +223,8 @@ class NameLookup:
             self._paths.refused(thread)
         self._files.check(result.status, parent)
         attributes = self._attributes.learn(result.obj_attributes, asked)
-        self._last_lookup.record(result.object, thread, asked, purpose_of(thread) if self._revalidate else None)
-        return _Found(attributes, asked, asked, lease if result.object == expected else b"")
+        purpose = purpose_of(thread) if self._revalidate else None
+        return _Found(attributes, asked, asked, lease if result.object == expected else b"", purpose)
 
     @handler
     async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
@@ -277,7 +264,7 @@ class NameLookup:
         If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.  So the
         directory's mode must allow creating, even for the superuser, who may lack the capability to override it.
         """
-        held = self._cache.fresh(directory)
+        held = self._inodes.fresh(directory)
         if held is None:
             return 0
         mode, needed = granted(held[0].mode, held[0].uid, held[0].gid, credentials), WRITE | SEARCH
@@ -288,3 +275,86 @@ def _owns(credentials: Credentials, attributes: fattr3) -> bool:
     """Return whether the caller is the superuser, or owns the object and belongs to its group."""
     own_groups = (credentials.gid, *credentials.groups)
     return credentials.uid == SUPERUSER.uid or (credentials.uid == attributes.uid and attributes.gid in own_groups)
+
+
+class Opener:
+    """Opens objects by their present names, in one round trip at most.  A wrong name gives FUSEError(ESTALE)."""
+
+    def __init__(self, paths: Paths, files: Files, layer: FileLayer, dentries: Dentries, *, revalidate: bool) -> None:
+        self._paths, self._files, self._layer = paths, files, layer
+        self._dentries, self._revalidate = dentries, revalidate
+
+    async def open(self, inode: int, flags: int, who: Credentials, opener: Credentials, thread: int) -> Handle:
+        """The kernel keeps O_TRUNC to itself, and sends a SETATTR next."""
+        writes = flags & os.O_ACCMODE != os.O_RDONLY
+        truncates = partial(has_o_trunc, thread, writes)
+        looked_up = self._dentries.looked_up(inode, thread, writes=writes)
+        doubts = self._paths.doubts_to_open(thread, inode, looked_up)
+        if not doubts:
+            return await self._layer.open(inode, flags, who, looked_up is not None, truncates=truncates, opener=opener)
+        with self._files.using(inode) as file:
+            if self._files.replication is None and any(dentry.object == inode for dentry in doubts):
+                await self._paths.confirm(doubts, who, thread, bring=inode)
+            else:
+                await self._paths.confirm(doubts, who, thread, partial(self._layer.contents.fetch, file, who))
+            return await self._layer.open(inode, flags, who, fetched=True, truncates=truncates, opener=opener)
+
+    async def truncate(
+        self,
+        inode: int,
+        who: Credentials,
+        thread: int,
+        set_size: Callable[[int | None], Awaitable[pyfuse3.EntryAttributes]],
+    ) -> pyfuse3.EntryAttributes:
+        """Serve O_TRUNC or truncate(2).  ``set_size`` takes the ctime that the file must still have, if any.
+
+        An OPEN has just asked for the name, which holds while the ctime does.  An empty file has nothing to lose, and
+        may be a lock file that has come and gone.
+        """
+        file, entry = self._files.find(inode), None
+        matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
+        if file is not None and (doubts := self._paths.doubts(thread, inode, own=inode)) and is_opening(thread):
+            guards = matters and any(dentry.object == inode for dentry in doubts)
+            try:
+                entry = await set_size(file.known.ctime if guards else None)
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    raise
+        if entry is None:
+            await self._paths.confirm(self._paths.doubts_to_open(thread, inode), who, thread, opens=inode)
+            entry = await set_size(None)
+        if matters and not entry.st_nlink:
+            self._paths.refused(thread, inode)
+            raise pyfuse3.FUSEError(errno.ESTALE)
+        return entry
+
+    async def truncate_empty(self, file: OpenFile, who: Credentials) -> None:
+        """Serve an O_TRUNC for which the kernel has checked no right.  It renews the times, but removes no byte."""
+        try:
+            if not file.size:
+                await self._layer.truncate(file, sattr3(size=0), who, guard=file.known.ctime)
+        except StatusError as error:
+            if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:  # then the other change counts as the later one
+                raise
+        if file.size:
+            raise pyfuse3.FUSEError(errno.ESTALE)
+
+    async def opendir(self, inode: int, who: Credentials, thread: int) -> None:
+        looked_up = self._dentries.looked_up(inode, thread, writes=False)
+        await self._paths.confirm(self._paths.doubts_to_open(thread, inode, looked_up), who, thread)
+
+    async def readlink(self, service: MetadataService, inode: int, who: Credentials, thread: int) -> bytes:
+        target = b""
+
+        async def read() -> None:
+            nonlocal target
+            asked = self._files.inodes.now()
+            result = await service.readlink(who, inode)
+            self._files.check(result.status, inode)
+            if result.symlink_attributes is not None:
+                self._files.learn(result.symlink_attributes, asked)
+                self._files.accessed(result.symlink_attributes)
+            target = result.data
+
+        await self._paths.confirm(self._paths.doubts(thread, inode, own=inode), who, thread, read)
+        return target

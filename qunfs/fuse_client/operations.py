@@ -2,13 +2,11 @@
 
 The handlers pass the work on:
 
-* ``name_lookup``: a name becomes an object
-* ``dentries``, ``paths``, ``opening``: which names the kernel has, and whether they still hold
+* ``name_lookup``: a name becomes an object, or an open file
+* ``dentries``, ``paths``: which names the kernel has, and whether they still hold
 * ``namespace_updates``: names are created, removed and renamed
-* ``getattr``, ``setattr``, ``xattrs``: attributes
-* ``directories``: listings
-* ``locks``: record locks and flocks
-* ``descriptors``, ``page_cache``, ``qunfs.vfs.layer``: open files and their contents
+* ``attribute_requests``, ``directories``, ``locks``: attributes, listings and locks
+* ``page_cache``, ``qunfs.vfs.layer``: open files and their contents
 
 Every handler may wait for the replicas, and many run at once.  Permissions are checked twice: by the kernel from cached
 attributes (``default_permissions``) and by the replicas from the credentials.  ``checked`` declares what the
@@ -17,18 +15,34 @@ kernel has checked, so that ``callers`` can account for groups and capabilities.
 
 import errno
 import os
+import stat
 from collections.abc import Sequence
 from contextlib import nullcontext
 from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, NamedTuple, cast
 
 import pyfuse3
 import trio
 
-from qunfs.fuse_client.binding.attributes import in_kernel
-from qunfs.fuse_client.binding.handlers import Answer, Handlers, T, fuse_error, handler, prompt_handler
-from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
+from qunfs.fuse_client.attribute_requests import SET_ID, AttributeReader, AttributeWriter, require_served
+from qunfs.fuse_client.binding.attributes import in_kernel, unknown_entry, void_in_kernel
+from qunfs.fuse_client.binding.handlers import (
+    Allocate,
+    Answer,
+    Conflict,
+    Copy,
+    Flush,
+    Handlers,
+    LockRequest,
+    Read,
+    Seek,
+    T,
+    Write,
+    fuse_error,
+    handler,
+)
+from qunfs.fuse_client.binding.interrupts import interruptible
 from qunfs.fuse_client.callers import (
     Callers,
     CredentialCache,
@@ -44,37 +58,44 @@ from qunfs.fuse_client.callers import (
     to_rename,
     to_set,
 )
-from qunfs.fuse_client.dentries import Dentries, void_in_kernel
-from qunfs.fuse_client.descriptors import Descriptors
-from qunfs.fuse_client.directories import Directories, DirectoryReader, OpenDirectory
-from qunfs.fuse_client.getattr import AttributeReader
+from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.directories import Directories, OpenDirectory
 from qunfs.fuse_client.locks import MountLocks
-from qunfs.fuse_client.name_lookup import LastLookup, NameLookup
+from qunfs.fuse_client.name_lookup import NameLookup, Opener
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
-from qunfs.fuse_client.opening import Opener
 from qunfs.fuse_client.page_cache import KernelCaches, KernelPages, reader_of
 from qunfs.fuse_client.paths import Paths, retried
-from qunfs.fuse_client.set_id import SetIdBits
-from qunfs.fuse_client.setattr import AttributeWriter
-from qunfs.fuse_client.xattrs import ExtendedAttributes, require_served
+from qunfs.fuse_client.prefetch import DOTS
+from qunfs.locks.locker import Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.objects.permissions import READ, SEARCH, WRITE, granted, is_superuser
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
-from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.locking import FileLocks, Seat
 from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.open_file import Handle
+from qunfs.vfs.namespace import Namespace
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.power_cuts import regularly
 from qunfs.vfs.ranges import Ranges
 from qunfs.vfs.replication import Replication
+from qunfs.vfs.write_back import WriteBack
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
 """Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
+
+
+class _Descriptor(NamedTuple):
+    """How the kernel uses a handle."""
+
+    opener: int
+    """This thread has opened the file.  Most likely it is the one that waits for a mapping's pages."""
+    is_direct: bool
+    """Whether writes bypass the kernel's pages."""
 
 
 class QunfsOperations(Handlers):
@@ -91,85 +112,67 @@ class QunfsOperations(Handlers):
         attr_timeout: float = 1.0,
         entry_timeout: float = 1.0,
         revalidate: bool = True,
-        gathering: Gathering | None = None,
+        gathering: WriteBack | None = None,
         replication: Replication | None = None,
         noatime: bool = False,
         top: int = ROOT,
+        seat: Seat | None = None,
     ) -> None:
-        """Time-outs are in seconds, and ``top`` is the directory that is mounted.
+        """Time-outs are in seconds, ``gathering`` is the write-back, and ``top`` is the directory that is mounted.
 
         With ``revalidate``, opens and lookups of absent names ask the service again.
+        Without the ``seat`` of a locker, the kernel keeps locks to itself.
         """
-        super().__init__()
-        self._service = service
-        self._gathering = gathering or Gathering()
+        super().__init__(top)
         self._handles: dict[int, Handle] = {}
+        self._descriptors: dict[int, _Descriptor] = {}
+        self._writers: dict[OpenFile, set[int]] = {}
+        """These are the numbers of the handles for writing of which no descriptor has been closed yet."""
         self._listings: dict[int, OpenDirectory] = {}
         self._numbers = count(1)
         self.started: Final = trio.Event()
         """This is set when the kernel has begun to talk to the file system."""
-        self.locks: MountLocks | None = None
-        """If this is None, the kernel keeps locks to itself."""
+
+        self._inodes = inodes = Inodes(attr_timeout)
+        self._kernel = kernel = KernelCaches(void_in_kernel, inodes, shared=replication is not None)
+        names = NameCache(lifetime_s=entry_timeout, now=inodes.now)
+        self._files = files = Files(
+            contents, inodes, names, write_back=gathering, kernel=kernel, replication=replication, keeps_atimes=noatime
+        )
+        self._dentries = dentries = Dentries(files, entry_timeout, revalidate=revalidate, top=top)
+
+        def make_pages(service: MetadataService, locker: Locker | None = None) -> KernelPages:
+            return KernelPages(kernel, files, FileLayer(service, contents, files, locker, revalidate=revalidate))
+
+        locks = None if seat is None else FileLocks(service, seat, files, make_pages, dentries.expire)
+        self.locker: Final = None if locks is None else locks.locker
+        self._locks = None if locks is None else MountLocks(locks, self._handles, dentries)
+        self._service = service = service if locks is None else locks.service
+        self._pages = pages = make_pages(service) if locks is None else cast(KernelPages, locks.pages)
+        self._layer = layer = pages.layer
 
         self._credentials = credentials = CredentialCache()
-        self._cache = AttributeCache(attr_timeout)
-        self._kernel = kernel = KernelCaches(void_in_kernel, shared=replication is not None)
-        self._names = names = NameCache(lifetime_s=entry_timeout, now=self._cache.now)
-        self._files = files = Files(contents, self._cache, names, gathering=self._gathering, kernel=kernel)
-        files.keeps_atimes = noatime
         self.callers: Final = Callers(service, files, credentials)
+        self.paths: Final = (paths := Paths(service, files, dentries, checks=revalidate and entry_timeout > 0))
+        self._attributes = attributes = AttributeReader(service, files)
         self._directories = directories = Directories(service, files, names)
         self.ahead: Final = directories.ahead
-        self._last_lookup = LastLookup(self._cache.now)
-
-        self._layer = FileLayer(service, contents, files, replication, revalidate=revalidate)
-        self.commit_regularly: Final = self._layer.commit_regularly
-        self._pages = KernelPages(kernel, files, self._layer)
-        set_id = SetIdBits(service, files, self._layer, credentials)
-        self._descriptors = Descriptors(
-            self._handles,
-            self._numbers,
-            self._layer,
-            Ranges(self._layer, files),
-            self._pages,
-            set_id,
-            has_roots=replication is not None,
+        self._name_lookup = NameLookup(paths, dentries, files, directories, attributes, revalidate=revalidate)
+        self._opener = Opener(paths, files, layer, dentries, revalidate=revalidate)
+        namespace = Namespace(files, layer.before_naming, dentries, directories.changed)
+        self._updates = NamespaceUpdates(
+            service, namespace, layer, files, attributes, directories.removals, dentries, paths
         )
-        self._attributes = attributes = AttributeReader(service, files)
-        self.dentries = dentries = Dentries(files, entry_timeout, revalidate=revalidate, top=top)
-        self.paths = paths = Paths(service, files, dentries, checks=revalidate and entry_timeout > 0)
-        self._opener = Opener(
-            self.paths, files, self._layer, self._last_lookup, has_roots=replication is not None, revalidate=revalidate
-        )
-        self._namespace = NamespaceUpdates(
-            service,
-            self._layer,
-            files,
-            credentials,
-            attributes,
-            directories,
-            dentries,
-            paths,
-            has_roots=replication is not None,
-        )
-        caches = self._namespace.caches
-        self._attribute_writer = AttributeWriter(
-            service, files, credentials, attributes, caches, self._layer, self._handles
-        )
-        self._name_lookup = NameLookup(
-            paths, dentries, files, directories, attributes, self._last_lookup, revalidate=revalidate
-        )
-        self._directory_reader = DirectoryReader(directories, attributes, dentries)
-        self._xattrs = ExtendedAttributes(service, files, credentials, caches)
-
-    def use_locks(self, locks: FileLocks) -> None:
-        """Serve locks across mounts.  Call this before mounting, if the service is that of ``locks``."""
-        locks.attach(self._layer, self._files, self._pages, self.dentries.expire)
-        self.locks = MountLocks(locks, self._handles, self._names)
+        self._writer = AttributeWriter(service, files, credentials, attributes, namespace, layer, self._handles)
+        self._ranges = Ranges(layer, files)
 
     async def recover(self) -> None:
         """Mark the files whose writes died with the last mount.  Call this before mounting."""
-        await self._layer.recover()
+        await self._layer.notes.take_over()
+
+    async def commit_regularly(self) -> None:
+        """Commit the local files that stay open, until cancelled."""
+        await regularly(self._layer.commit_local)
 
     def init(self) -> None:
         self.started.set()
@@ -182,15 +185,12 @@ class QunfsOperations(Handlers):
         self._files.forget_all()
         await self._layer.close()
 
-    async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
-        for inode, _ in inode_list:
-            if not (self._files.is_held(inode) and self.dentries.void(inode)):  # it also gives single lookups back
-                self._files.forgotten(inode)
-                in_kernel.of.pop(inode, None)
+    def on_forget(self, inode: int) -> None:
+        self._files.forgotten(inode)
 
-    @prompt_handler
-    def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
-        room = self._layer.statvfs()
+    @handler
+    async def statfs(self, ctx: pyfuse3.RequestContext) -> pyfuse3.StatvfsData:  # noqa: ARG002 - pyfuse3's
+        room = self._layer.contents.statvfs()
         data = pyfuse3.StatvfsData()
         for name in ("f_bsize", "f_frsize", "f_blocks", "f_bfree", "f_bavail", "f_files", "f_ffree", "f_favail"):
             setattr(data, name, getattr(room, name))
@@ -202,7 +202,7 @@ class QunfsOperations(Handlers):
     async def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """The kernel asks for a directory again after each change of its names."""
         try:
-            if is_directory(inode) and (cached := self._cache.fresh(inode)):
+            if is_directory(inode) and (cached := self._inodes.fresh(inode)):
                 return self._attributes.entry(*cached)
             return await self._getattr(inode, reader_of(ctx.pid, fh), ctx)
         except Exception as error:
@@ -211,15 +211,12 @@ class QunfsOperations(Handlers):
     @retried(opens=False)
     @handler
     async def _getattr(self, inode: int, reader: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-        cached = self._cache.fresh(inode)
+        cached = self._inodes.fresh(inode)
         if cached is not None:
             return await self._pages.before_answer(self._attributes.entry(*cached), reader)
-        for dentry in self.dentries.of(inode)[-1:]:
+        for dentry in self._dentries.of(inode)[-1:]:
             await self.ahead.missed(dentry.directory, dentry.name, self._credentials.of(ctx), ctx.pid)
-        began = self._cache.now()
         attributes, asked = await self._attributes.get(inode, self._credentials.of(ctx))
-        if asked >= began:  # fetched just now, perhaps for the permission check of an open
-            self._last_lookup.record(inode, ctx.pid, asked)
         return await self._pages.before_answer(self._attributes.entry(attributes, asked), reader)
 
     @handler
@@ -235,19 +232,19 @@ class QunfsOperations(Handlers):
         if (file := self._files.find(inode)) is not None:
             self._pages.end_append(file)
         if fields.update_size and fh is None:
-            truncate = partial(self._attribute_writer.setattr, inode, attr, fields, fh, ctx)
+            truncate = partial(self._writer.setattr, inode, attr, fields, fh, ctx)
             return await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
         if fields.update_mtime and not fields.update_size and file is not None:
-            await self._pages.write_back(file)  # or pages that have changed before would move the time when they come
-        defers = self._gathering.joins_changes and not fields.update_size and file in self._descriptors.writers
-        with self._gathering.deferring(inode) if defers else nullcontext():
-            entry = await self._attribute_writer.setattr(inode, attr, fields, fh, ctx)
+            await self._pages.send_mapped(file)  # or pages that have changed before would move the time when they come
+        defers = self._files.write_back.joins_changes and not fields.update_size and file in self._writers
+        with self._files.write_back.deferring(inode) if defers else nullcontext():
+            entry = await self._writer.setattr(inode, attr, fields, fh, ctx)
         in_kernel.former_owners.pop(inode, None)
         return entry if fields.update_size else await self._pages.before_answer(entry)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
-    async def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def on_lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         try:
             is_absent = self._name_lookup.is_absent(parent_inode, name, self._credentials.of(ctx))
         except Exception as error:
@@ -280,40 +277,42 @@ class QunfsOperations(Handlers):
     async def mknod(
         self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return await self._namespace.mknod(parent_inode, name, mode, rdev, ctx)
+        return await self._updates.make((parent_inode, name), mode, self._credentials.of(ctx), ctx, rdev)
 
     @handler
     @checked(to_have(WRITE | SEARCH))
     async def mkdir(
         self, parent_inode: int, name: bytes, mode: int, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return await self._namespace.mkdir(parent_inode, name, mode, ctx)
+        return await self._updates.make((parent_inode, name), mode | stat.S_IFDIR, self._credentials.of(ctx), ctx)
 
     @handler
     @checked(to_have(WRITE | SEARCH))
     async def symlink(
         self, parent_inode: int, name: bytes, target: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return await self._namespace.symlink(parent_inode, name, target, ctx)
+        mode = stat.S_IFLNK | 0o777  # Linux gives every symbolic link this mode, and never checks it.
+        return await self._updates.make((parent_inode, name), mode, self._credentials.of(ctx), ctx, target=target)
 
     @handler
     @checked(to_link)
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: pyfuse3.RequestContext
     ) -> pyfuse3.EntryAttributes:
-        return await self._pages.before_answer(await self._namespace.link(inode, new_parent_inode, new_name, ctx))
+        entry = await self._updates.link(inode, (new_parent_inode, new_name), self._credentials.of(ctx), ctx.pid)
+        return await self._pages.before_answer(entry)
 
     @handler
     @checked(to_remove)
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        if self.locks is not None and self.locks.owners:
-            await self.locks.before_unlink(parent_inode, name)
-        await self._namespace.remove(parent_inode, name, ctx, directory=False)
+        if self._locks is not None and self._locks.owners:
+            await self._locks.before_unlink(parent_inode, name)
+        await self._updates.remove((parent_inode, name), self._credentials.of(ctx), ctx.pid)
 
     @handler
     @checked(to_remove)
     async def rmdir(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._namespace.remove(parent_inode, name, ctx, directory=True)
+        await self._updates.remove((parent_inode, name), self._credentials.of(ctx), ctx.pid, directory=True)
 
     @handler
     @checked(to_rename)
@@ -326,11 +325,12 @@ class QunfsOperations(Handlers):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        if self.locks is not None and self.locks.owners:
-            await self.locks.before_unlink(parent_inode_new, name_new)
-        await self._namespace.rename((parent_inode_old, name_old), (parent_inode_new, name_new), flags, ctx)
+        if self._locks is not None and self._locks.owners:
+            await self._locks.before_unlink(parent_inode_new, name_new)
+        source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
+        await self._updates.rename(source, target, flags, self._credentials.of(ctx), ctx.pid)
 
-    # --- contents -----------------------------------------------------------------------------------------------------
+    # --- opening files ------------------------------------------------------------------------------------------------
 
     @retried(opens=True)
     @handler
@@ -339,13 +339,12 @@ class QunfsOperations(Handlers):
         self, parent_inode: int, name: bytes, mode: int, flags: int, ctx: pyfuse3.RequestContext
     ) -> tuple[pyfuse3.FileInfo, pyfuse3.EntryAttributes]:
         credentials = self._credentials.of(ctx)
-        made, asked, is_new = await self._namespace.create(parent_inode, name, mode, flags, ctx)
+        made, asked, is_new = await self._updates.create((parent_inode, name), mode, flags, credentials, ctx)
         if not is_new:
             return await self._open_instead(made, asked, flags, ctx)
         handle = self._layer.opened_new(made, caller_of(ctx, credentials), flags)
-        number = self._descriptors.register(handle, ctx.pid, flags, is_new=True)
-        entry = self._namespace.entry(parent_inode, name, made, asked, ctx.pid)
-        return pyfuse3.FileInfo(fh=number, direct_io=number in self._descriptors.direct), entry
+        opened = self._register(handle, ctx.pid, flags, is_new=True)
+        return opened, self._updates.entry((parent_inode, name), made, asked, ctx.pid)
 
     async def _open_instead(
         self, found: fattr3, asked: float, flags: int, ctx: pyfuse3.RequestContext
@@ -371,50 +370,121 @@ class QunfsOperations(Handlers):
     @checked(to_open)
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
         credentials = self._credentials.of(ctx)
-        handle = await self._opener.open(inode, flags, credentials, ctx.pid)
+        handle = await self._opener.open(inode, flags, credentials, caller_of(ctx, credentials), ctx.pid)
         try:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:  # which needs no size, and mostly truncates next
                 await self._pages.raise_size(handle.file)
         except BaseException:
-            self._kernel.abandoned(handle)
             self._layer.abandon(handle)
             raise
-        handle.credentials = caller_of(ctx, credentials)
-        number = self._descriptors.register(handle, ctx.pid, flags)
-        is_direct = number in self._descriptors.direct
-        return pyfuse3.FileInfo(fh=number, direct_io=is_direct, keep_cache=self._kernel.keeps_pages(handle))
+        return self._register(handle, ctx.pid, flags)
+
+    def _register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> pyfuse3.FileInfo:
+        """Give a new handle the number by which the kernel will refer to it.
+
+        A handle that only appends to replicated contents bypasses the pages, where an append would lie at a place at
+        which it may not stay.  So does one that only fills a new local file, since that saves requests.  The kernel
+        would refuse to map such a handle, and sends no fsync after its writes.
+        """
+        number, file, is_direct = next(self._numbers), handle.file, False
+        if handle.writes and not (handle.can_map or flags & os.O_DSYNC):
+            is_direct = is_new if file.replicated is None else handle.appends
+            if is_direct and file.replicated is None:
+                self._pages.unpaged.add(file)
+        self._handles[number], self._descriptors[number] = handle, _Descriptor(thread, is_direct)
+        if handle.writes:
+            self._writers.setdefault(file, set()).add(number)
+            in_kernel.written.setdefault(file.object, set())
+        return pyfuse3.FileInfo(fh=number, direct_io=is_direct, keep_cache=is_new or self._kernel.keeps_pages(handle))
+
+    # --- requests on open files: where it can, a handler returns another's coroutine, which saves one of its own ------
 
     @handler
     def on_read(self, request: Read) -> Answer[bytes]:
-        return self._descriptors.read(request)
+        return self._pages.read(
+            self._handles[request.fh], request.offset, request.size, reader_of(request.thread, request.fh)
+        )
 
     @handler
     def on_write(self, request: Write) -> Answer[int]:
-        return self._descriptors.write(request)
+        handle, is_direct = self._handles[request.fh], self._descriptors[request.fh].is_direct
+        if request.mapped:
+            return self._write_mapped(handle, request)
+        if handle.file.known.mode & SET_ID or (is_direct and request.flags & os.O_DSYNC):
+            return self._write_with_care(handle, request, is_direct)
+        return self._pages.write(handle, request, is_direct)
+
+    async def _write_mapped(self, handle: Handle, request: Write) -> int:
+        with interruptible(self._descriptors[request.fh].opener):
+            return await self._layer.watch_pages(handle.file, self._pages.write(handle, request, False))
+
+    async def _write_with_care(self, handle: Handle, request: Write, is_direct: bool) -> int:
+        """Clear set-id bits, and serve RWF_DSYNC.  The kernel sends an fsync only after a write through its pages."""
+        await self._writer.clear_set_id(handle, request)
+        written = await self._pages.write(handle, request, is_direct)
+        if is_direct and request.flags & os.O_DSYNC:
+            self._pages.end_append(handle.file)
+            await self._layer.fsync(handle)
+        return written
 
     @handler
-    def on_copy(self, request: Copy) -> Answer[int]:
-        return self._descriptors.copy(request)
+    async def on_copy(self, request: Copy) -> int:
+        source, target = self._handles[request.source_fh], self._handles[request.fh]
+        await self._writer.clear_set_id(target, request)
+        return await self._ranges.copy(source, request.source_offset, target, request.offset, request.length)
 
     @handler
-    def on_allocate(self, request: Allocate) -> Answer[None]:
-        return self._descriptors.allocate(request)
+    async def on_allocate(self, request: Allocate) -> None:
+        handle = self._handles[request.fh]
+        self._pages.end_append(handle.file)
+        await self._writer.clear_set_id(handle, request)
+        await self._ranges.allocate(handle, request.mode, request.offset, request.length)
 
     @handler
-    def on_seek(self, request: Seek) -> Answer[int]:
-        return self._descriptors.seek(request)
+    async def on_seek(self, request: Seek) -> int:
+        """The kernel sends what mappings have changed before it allocates or copies, but not before it seeks."""
+        handle, offset, hole = self._handles[request.fh], request.offset, request.finds_hole
+        found = await self._ranges.seek(handle, offset, hole=hole)
+        if handle.file.can_be_mapped and found != (handle.file.size if hole else offset):
+            await self._pages.send_mapped(handle.file)
+            found = await self._ranges.seek(handle, offset, hole=hole)
+        if found is None:
+            raise pyfuse3.FUSEError(errno.ENXIO)
+        return found
 
     @handler
     def on_flush(self, request: Flush) -> Answer[None]:
-        return self._descriptors.flush(request, self.locks)
+        handle = self._handles[request.fh]
+        self._stop_writing(handle.file, request.fh)  # The release may come only after the program's next call.
+        self._pages.returned(handle.file, request.thread)
+        if self._locks is not None and handle.file.object in self._locks.owners:
+            return self._locks.flush(handle.file.object, request.owner, self._layer.flush(handle))
+        return self._layer.flush(handle)
 
     @handler
     def fsync(self, fh: int, datasync: bool) -> Answer[None]:  # noqa: ARG002 - the size goes either way
-        return self._descriptors.fsync(fh)
+        self._pages.end_append(self._handles[fh].file)
+        return self._layer.fsync(self._handles[fh])
 
     @handler
     def release(self, fh: int) -> Answer[None]:
-        return self._descriptors.release(fh, self.locks)
+        handle = self._handles.pop(fh)
+        file = handle.file
+        if self._descriptors.pop(fh).is_direct:
+            self._pages.unpaged.discard(file)
+        self._stop_writing(file, fh)
+        if file.handles == 1:
+            in_kernel.written.pop(file.object, None)
+            self._pages.end_append(file)
+        if self._locks is not None and file.object in self._locks.owners:
+            self._locks.release(file.object, fh)
+        return self._layer.release(handle)
+
+    def _stop_writing(self, file: OpenFile, fh: int) -> None:
+        if writers := self._writers.get(file):
+            writers.discard(fh)
+            if not writers:
+                del self._writers[file]
 
     # --- directories --------------------------------------------------------------------------------------------------
 
@@ -430,16 +500,28 @@ class QunfsOperations(Handlers):
 
     @handler
     async def readdir(self, fh: int, start_id: int, token: pyfuse3.ReaddirToken) -> None:
-        await self._directory_reader.readdir(self._listings[fh], start_id, token)
+        """Reply with as many entries after the cookie ``start_id`` as fit, each with its attributes."""
+        listing = self._listings[fh]
+        entries, asked = await self._directories.after(listing, start_id)
+        for entry in entries:
+            if (found := entry.name_attributes) is None:
+                shown = unknown_entry(entry.fileid, entry.type)
+            else:
+                shown = self._attributes.entry(*self._attributes.newest(found, asked))
+                if entry.name not in DOTS:
+                    dentry = self._dentries.bind(listing.object, entry.name, entry.fileid, asked)
+                    shown.entry_timeout = self._dentries.keep(dentry, found.type, listing.thread)
+            if not pyfuse3.readdir_reply(token, entry.name, shown, entry.cookie):
+                return
 
     @handler
     async def fsyncdir(self, fh: int, datasync: bool) -> None:
         """SQLite's fdatasync, at each transaction, wants only the names."""
-        is_below = partial(self.dentries.may_be_below, self._listings[fh].object)
-        await (self._gathering.sync() if datasync else self._layer.sync_all(is_below))
+        is_below = partial(self._dentries.may_be_below, self._listings[fh].object)
+        await (self._files.write_back.sync() if datasync else self._layer.sync_all(is_below))
 
-    @prompt_handler
-    def releasedir(self, fh: int) -> None:
+    @handler
+    async def releasedir(self, fh: int) -> None:
         self._directories.release(self._listings.pop(fh))
 
     # --- extended attributes ------------------------------------------------------------------------------------------
@@ -451,34 +533,38 @@ class QunfsOperations(Handlers):
     @handler
     @checked(to_have(READ))
     async def _getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
-        return await self._xattrs.getxattr(inode, name, ctx)
+        result = await self._service.getxattr(self._credentials.of(ctx), inode, name)
+        self._files.check(result.status, inode)
+        return result.value
 
     @handler
     @checked(to_have(WRITE))
     async def on_setxattr(self, inode: int, name: bytes, value: bytes, flags: int, ctx: pyfuse3.RequestContext) -> None:
-        await self._xattrs.setxattr(inode, name, value, flags, ctx)
+        await self._writer.change_xattr(self._service.setxattr, self._credentials.of(ctx), inode, name, value, flags)
 
     @handler
     async def listxattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Sequence[bytes]:
-        return await self._xattrs.listxattr(inode, ctx)
+        result = await self._service.listxattr(self._credentials.of(ctx), inode)
+        self._files.check(result.status, inode)
+        return result.names
 
     @handler
     @checked(to_have(WRITE))
     async def removexattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        await self._xattrs.removexattr(inode, name, ctx)
+        await self._writer.change_xattr(self._service.removexattr, self._credentials.of(ctx), inode, name)
 
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def locks_at_once(self, request: LockRequest) -> bool:
-        return self.locks is not None and self.locks.at_once(request)
+        return self._locks is not None and self._locks.at_once(request)
 
     async def on_getlk(self, request: LockRequest) -> Conflict | None:
-        assert self.locks is not None
-        return await self._beside_pages(request, self.locks.getlk(request))
+        assert self._locks is not None
+        return await self._beside_pages(request, self._locks.getlk(request))
 
     async def on_setlk(self, request: LockRequest) -> None:
-        assert self.locks is not None
-        await self._beside_pages(request, self.locks.setlk(request))
+        assert self._locks is not None
+        await self._beside_pages(request, self._locks.setlk(request))
 
     async def _beside_pages(self, request: LockRequest, locking: Answer[T]) -> T:
         file, thread = self._handles[request.fh].file, request.context.pid

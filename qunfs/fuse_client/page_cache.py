@@ -17,58 +17,22 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 
 import pyfuse3
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.blocks.draft import Version
-from qunfs.fuse_client.append_calls import FULL_BYTES, Part, may_be_halved
-from qunfs.fuse_client.binding.handlers import Answer
+from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
-from qunfs.fuse_client.binding.requests import Write
+from qunfs.fuse_client.purposes import FULL_BYTES, Part, may_be_halved
 from qunfs.nfs.types import nfsstat3
 from qunfs.vfs.cheap_lock import may_give_up
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.kernel import Kernel
+from qunfs.vfs.files import Files, Kernel
+from qunfs.vfs.inodes import Inodes, Size
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import Handle, OpenFile
 from qunfs.vfs.roots import is_replicated, root_ctime
-
-
-@dataclass(slots=True)
-class Size:
-    """What the kernel has of a replicated file.  Its size is known only within bounds, since it may ignore answers."""
-
-    least: int
-    most: int
-    own: int = 0
-    """The kernel has had this size since before the write at hand.  It is ``least`` without what the mount raised."""
-    generation: int = 0
-    """This counts what the kernel hears of the file."""
-    drops: int = 0
-    """So many drops of the pages are under way.  The kernel may hear of them at any moment."""
-    given: int = 1
-    """This counts the answers that leave the kernel with attributes or pages."""
-    dropped: int = 0
-    """The kernel has been made to forget so many of those."""
-    is_read: bool = False
-    """Whether the kernel has read pages since an append last had them dropped."""
-    followers: int = 0
-    """So many reads wait for appends to be committed.  They keep the last page locked, so it shows no zeros."""
-    part: Part | None = None
-    """This is the last request of an append, if more of the same call may follow."""
-
-    @property
-    def is_uncached(self) -> bool:
-        """Whether the kernel has nothing to forget.  If it were told to all the same, it would ignore the next size."""
-        return self.dropped == self.given
-
-    def lower(self, size: int) -> None:
-        """Note that the kernel may take a smaller size."""
-        self.least, self.own = min(self.least, size), min(self.own, size)
 
 
 class KernelCaches(Kernel):
@@ -76,26 +40,24 @@ class KernelCaches(Kernel):
 
     orders_writes = True
 
-    def __init__(self, void: Callable[[int], object], *, shared: bool = False) -> None:
+    def __init__(self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False) -> None:
         """``void`` invalidates the kernel's attributes.  ``shared`` says whether other mounts can change open files."""
-        self._void, self._shared = void, shared
-        self._sizes: OrderedDict[int, Size] = OrderedDict()
-        self.longer: set[int] = set()
-        """These local files have grown, and the kernel has not had their attributes since."""
+        self._void, self._inodes, self._shared = void, inodes, shared
         self.bypassing: list[tuple[int, int, bytes]] = []
         """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
-        self._paged: OrderedDict[int, Version] = OrderedDict()
-        """The kernel has pages of only this version of each file."""
-        self._rebases: dict[Handle, int] = {}
-        """How often others had changed a handle's file when it was opened."""
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
     def size_of(self, obj: int) -> Size:
-        """Return the record of a replicated file."""
-        if obj not in self._sizes:
-            remember(self._sizes, obj, Size(0, 0))
-        return self._sizes[obj]
+        """Return what the kernel has of a replicated file."""
+        inode = self._inodes.use(obj)
+        if inode.size is None:
+            inode.size = Size(0, 0)
+        return inode.size
+
+    def is_longer(self, obj: int) -> bool:
+        """Return whether local contents have grown without the kernel."""
+        return (inode := self._inodes.get(obj)) is not None and inode.is_longer
 
     def lags(self, file: OpenFile) -> bool:
         """Return whether an open file may be longer than the kernel knows."""
@@ -104,17 +66,17 @@ class KernelCaches(Kernel):
         return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
 
     def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
-        self.longer.discard(obj)
+        inode = self._inodes.get(obj) or self._inodes.use(obj)
+        inode.is_longer = False
         if self.bypassing and self.is_bypassed(obj):
             self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
         if not self._shared:
             return True
-        had, file = self._sizes.get(obj), find(obj)
-        if had is None and (file is None or not file.handles or not size):
-            remember(self._sizes, obj, Size(size, size, size))
+        file = find(obj)
+        if inode.size is None and (file is None or not file.handles or not size):
+            inode.size = Size(size, size, size)
             return True
         had = self.size_of(obj)
-        self._sizes.move_to_end(obj)
         had.lower(size)
         had.most = max(had.most, size)
         lags = size > had.least and file is not None and self.lags(file)
@@ -130,23 +92,18 @@ class KernelCaches(Kernel):
         return any(other == obj for other, _, _ in self.bypassing)
 
     def invalidate(self, obj: int, /) -> None:
-        if had := self._sizes.get(obj):
+        if (inode := self._inodes.get(obj)) and (had := inode.size):
             if had.is_uncached:
                 return
             had.generation += 1
         self._void(obj)
 
     def grew(self, obj: int, /) -> None:
-        self.longer.add(obj)
+        self._inodes.use(obj).is_longer = True
 
     def truncated(self, obj: int, size: int, /) -> None:
         had = self.size_of(obj)
         had.least = had.most = had.own = size
-
-    def forget(self, obj: int, /) -> None:
-        self._sizes.pop(obj, None)
-        self.longer.discard(obj)
-        self._paged.pop(obj, None)
 
     def written(self, obj: int, end: int, /) -> None:
         had = self.size_of(obj)
@@ -157,44 +114,29 @@ class KernelCaches(Kernel):
 
     def misplaced(self, file: OpenFile, /) -> None:
         file.note_misplaced()
-        self._paged.pop(file.object, None)
+        self._inodes.use(file.object).paged = None
         self.invalidate(file.object)
 
     # --- versions: replicated contents can change while size and mtime, by which the kernel goes, stay the same -------
 
     def opened(self, handle: Handle, /) -> None:
-        if handle.appends and handle.file.object in self.longer:
+        if handle.appends and self.is_longer(handle.file.object):
             raise StatusError(nfsstat3.NFS3ERR_STALE)  # The kernel looks for the end again, and opens again.
-        if handle.file.replicated is not None:
-            self._rebases[handle] = handle.file.replicated.rebases
 
     def keeps_pages(self, handle: Handle) -> bool:
         """Return whether the kernel may keep the file's pages over this open."""
-        file = handle.file
-        return handle not in file.refusals and (file.draft is None or self._paged.get(file.object) == file.draft.base)
-
-    def abandoned(self, handle: Handle) -> None:
-        """Forget a handle that the kernel does not get after all."""
-        self._rebases.pop(handle, None)
+        file, draft = handle.file, handle.file.draft
+        return handle not in file.refusals and (draft is None or self._inodes.use(file.object).paged == draft.base)
 
     def released(self, handle: Handle, /) -> None:
-        file, state, rebases = handle.file, handle.file.replicated, self._rebases.pop(handle, 0)
-        if state is None:
+        file = handle.file
+        if file.draft is None:
             return
         if not file.dirty:
-            if rebases == state.rebases:  # Only now is it certain that the open has dropped any old pages.
-                remember(self._paged, file.object, state.draft.base)
+            if handle.rebases == file.rebases:  # Only now is it certain that the open has dropped any old pages.
+                self._inodes.use(file.object).paged = file.draft.base
         elif file.handles == 1:  # The commit has failed, so the kernel has bytes that the file has not.
-            self._paged.pop(file.object, None)
-            self.invalidate(file.object)
-
-    def followed(self, obj: int, version: Version, /) -> None:
-        if self._paged.get(obj) != version:
-            self._paged.pop(obj, None)
-
-    def committed(self, obj: int, version: Version, /) -> None:
-        if obj in self._paged:
-            self._paged[obj] = version
+            self.misplaced(file)
 
 
 def reader_of(thread: int, fh: int) -> int:
@@ -206,11 +148,13 @@ class KernelPages:
     """Serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
 
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
-        self._kernel, self._files, self._layer = kernel, files, layer
+        self._kernel, self._files, self.layer = kernel, files, layer
         self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
         """Where the kernel's size may be too great, this has by file and thread what :meth:`goes_on` has noted."""
         self.unpaged: set[OpenFile] = set()
         """The kernel has no pages of these local files, so a write that bypasses them has none to drop."""
+        self._parts: dict[OpenFile, Part] = {}
+        """These are the last requests of appends, if more of the same calls may follow."""
 
     # --- sizes --------------------------------------------------------------------------------------------------------
 
@@ -219,7 +163,7 @@ class KernelPages:
         if not self._kernel.lags(file) or file.draft is None:
             return
         with self._files.using(file.object):
-            await self._layer.catch_up(file)
+            await self.layer.contents.catch_up(file)
             size, last = file.draft.size, b""
             with suppress(OSError):  # A reader is going to hear why, and the kernel takes the next answer instead.
                 last = await file.draft.read(size - 1, 1) if size else b""
@@ -272,7 +216,7 @@ class KernelPages:
         await self._drop(file)
         await self.raise_size(file)
 
-    async def write_back(self, file: OpenFile) -> None:
+    async def send_mapped(self, file: OpenFile) -> None:
         """Have the kernel send what programs have written to mappings."""
         if file.can_be_mapped:
             await self._drop(file)
@@ -293,15 +237,23 @@ class KernelPages:
         self._kernel.invalidate(file.object)
         had.dropped = max(had.dropped, given)
 
-    # --- local contents -----------------------------------------------------------------------------------------------
+    # --- reading and writing ------------------------------------------------------------------------------------------
 
-    def write_local(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
-        """Write contents in the folder.  ``direct`` says whether the descriptor bypasses the kernel's pages."""
+    def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> Answer[bytes]:
+        if handle.file.replicated is not None:
+            return self._read_shared(handle, offset, size, thread)
+        self.unpaged.discard(handle.file)
+        return self.layer.read(handle, offset, size)
+
+    def write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
+        """``direct`` says whether the descriptor bypasses the kernel's pages."""
+        if handle.file.replicated is not None:
+            return self._write_shared(handle, request, direct)
         file, offset, data = handle.file, request.offset, request.data
         appends = bool(request.flags & os.O_APPEND) and self._may_be_at_end(file, offset)
         if request.mapped:
             data = self._with_bypassing_writes(file, offset, data)
-        writing = self._layer.write(handle, offset, data, appends=appends)
+        writing = self.layer.write(handle, offset, data, appends=appends)
         if direct and not request.mapped:
             return self._bypass(file, offset, b"" if appends else data, writing)
         self.unpaged.discard(file)
@@ -309,7 +261,7 @@ class KernelPages:
 
     def _may_be_at_end(self, file: OpenFile, offset: int) -> bool:
         """The flags do not show RWF_NOAPPEND, but an offset below the kernel's size does."""
-        may_lag = file.local.mended_from is not None or file.object in self._kernel.longer
+        may_lag = file.local.mended_from is not None or self._kernel.is_longer(file.object)
         return may_lag or offset >= file.size or not self._files.is_here(file.known)
 
     async def _bypass(self, file: OpenFile, offset: int, data: bytes, writing: Answer[int]) -> int:
@@ -332,9 +284,9 @@ class KernelPages:
                 pages = pages[: first - offset] + data[first - at : end - at] + pages[end - offset :]
         return pages
 
-    # --- replicated contents ------------------------------------------------------------------------------------------
+    # --- contents that other mounts can change too --------------------------------------------------------------------
 
-    async def read(self, handle: Handle, offset: int, size: int, thread: int = 0) -> bytes:
+    async def _read_shared(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
         """A short answer makes the kernel lower its size.  If it may not, it gets an error and asks once more."""
         file, had = handle.file, self._kernel.size_of(handle.file.object)
         generation, had.is_read = had.generation, True
@@ -343,11 +295,11 @@ class KernelPages:
         appended = None if file.draft is None else file.draft.appended_from
         waits = appended is not None and appended < offset + size
         follows = waits and offset <= (appended or 0)
-        if waits and had.part is not None and had.part.size < FULL_BYTES:
+        if waits and file in self._parts and self._parts[file].size < FULL_BYTES:
             file.note_append(False)  # Nearly always that call is whole, and it may need this page to return.
         had.followers += follows
         try:
-            data = await self._layer.read(handle, offset, size)
+            data = await self.layer.read(handle, offset, size)
         finally:
             had.followers -= follows
         end = offset + len(data)
@@ -361,44 +313,43 @@ class KernelPages:
                 raise pyfuse3.FUSEError(errno.ESTALE)
         return data
 
-    async def write(self, handle: Handle, request: Write, direct: bool) -> int:
+    async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
         """Write contents in blocks, and keep commits from falling between the parts of one append."""
         file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
         appends = bool(request.flags & os.O_APPEND) and offset >= had.own  # A lower one means RWF_NOAPPEND.
         tries_pages = not direct and bool(request.flags & os.O_DIRECT)
         halved = appends and may_be_halved(offset, len(data), direct=direct or tries_pages)
         part, before, ends_call = None, None, False
-        if halved or (appends and had.part is not None):
+        if halved or (appends and file in self._parts):
             part = Part.of(handle, request.thread, len(data))
             before = await self._before_part(part, tries_pages)
             if ends_call := part.must_end_call():
                 data, halved = data[: -mmap.PAGESIZE], False
         mapped = request.mapped
-        written = await self._layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
+        written = await self.layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
         if ends_call:
-            await self._layer.catch_up(file)
+            await self.layer.contents.catch_up(file)
         if part is not None and (halved or (ends_call and tries_pages)):
-            had.part, part.answered, part.is_cut_off = part, trio.current_time(), ends_call
+            self._parts[file], part.answered, part.is_cut_off = part, trio.current_time(), ends_call
         if direct and file.handles > 1 and had.is_read and not (len(data) >= FULL_BYTES and had.followers):
             had.is_read = False  # The kernel has dropped the page before it asked, but a reader may have been quick.
             if len(data) < FULL_BYTES:  # Otherwise the next read would commit, with its page locked.
                 file.note_append(False)
-                await self._layer.catch_up(file)
+                await self.layer.contents.catch_up(file)
             await self._drop(file)
         return written
 
     async def _before_part(self, part: Part, tries_pages: bool) -> Callable[[], None] | None:
         """End the last call if this part is of another.  Otherwise return a check that no commit has come between."""
         file, arrived = part.handle.file, trio.current_time()
-        had, state = self._kernel.size_of(file.object), file.replicated
+        last, state = self._parts.pop(file, None), file.replicated
         assert state is not None
-        last, had.part = had.part, None
         file.expect_return(part.has_returned)
         if last is None or not part.may_continue(last):
             is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
             file.note_append(False)
             if is_awaited:
-                await self._layer.catch_up(file)
+                await self.layer.contents.catch_up(file)
             return None
         if state.draft.has_appends and last.size >= FULL_BYTES:
             part.behind = last.behind + last.size
@@ -407,20 +358,17 @@ class KernelPages:
             """Memory or space may force a commit behind a part.  The kernel makes a short count of this error."""
             if not state.draft.has_appends and part.continues(last, arrived):
                 if tries_pages and not last.is_cut_off:
-                    had.part, last.answered, last.is_cut_off = last, trio.current_time(), True
+                    self._parts[file], last.answered, last.is_cut_off = last, trio.current_time(), True
                 raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
 
         return require_uncut
 
     def end_append(self, file: OpenFile) -> None:
         """Note that no append is under way.  The kernel keeps a sync, a SETATTR and a fallocate apart from writes."""
-        if file.replicated is not None:
-            self._kernel.size_of(file.object).part = None
-            file.note_append(False)
+        self._parts.pop(file, None)
+        file.note_append(False)
 
     def returned(self, file: OpenFile, thread: int) -> None:
         """Note that a thread closes or locks a file, so that no more is going to come of its last write."""
-        if thread and file.replicated is not None and file.replicated.halved is not None:
-            part = self._kernel.size_of(file.object).part
-            if part is not None and part.thread == thread:
-                self.end_append(file)
+        if thread and file in self._parts and self._parts[file].thread == thread:
+            self.end_append(file)

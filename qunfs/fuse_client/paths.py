@@ -21,7 +21,7 @@ import trio
 from qunfs.base.recent import remember
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
-from qunfs.fuse_client.dentries import MOVED_S, SLACK_S, Dentries, Dentry
+from qunfs.fuse_client.dentries import MOVED_S, SLACK_S, Dentries
 from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
@@ -31,6 +31,7 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import GONE
 from qunfs.vfs.files import Files
+from qunfs.vfs.inodes import Dentry
 from qunfs.vfs.open_file import SUPERUSER
 
 P = ParamSpec("P")
@@ -63,7 +64,7 @@ class Paths:
 
     def __init__(self, service: MetadataService, files: Files, dentries: Dentries, *, checks: bool) -> None:
         self._service, self._files, self._dentries, self.checks = service, files, dentries, checks
-        self._now = files.cache.now
+        self._now = files.inodes.now
         self._retries: OrderedDict[int, _Retry] = OrderedDict()
         self.leaving: Final[set[Dentry]] = set()
         """This mount is renaming these directories.  Their old names count until the kernel has the answer."""
@@ -92,7 +93,7 @@ class Paths:
         """Note what a LOOKUP of a second attempt has found.  An open of that object needs no further question."""
         retry = self.retry_of(thread) if thread else None
         if retry is not None and (obj is None or retry.opens is not None or purpose_of(thread) is Purpose.OPENS):
-            held = self._files.cache.newest(obj) if obj else None
+            held = self._files.inodes.newest(obj) if obj else None
             retry.opens, retry.found = obj, held[0] if held else None
 
     @handler
@@ -215,7 +216,7 @@ class Paths:
 
     async def _holds(self, dentry: Dentry, who: Credentials, brings: bool) -> bool:
         files, obj, was_leaving = self._files, dentry.object, dentry in self.leaving
-        asked, lease = self._now(), files.gathering.lease_on(obj)
+        asked, lease = self._now(), files.write_back.lease_on(obj)
         ask = self._service.lookup if brings else self._service.find
         result = await ask(who, dentry.directory, dentry.name)
         if result.status is nfsstat3.NFS3ERR_ACCES:  # the caller has a capability, or has not come this way
@@ -228,7 +229,7 @@ class Paths:
             return was_leaving or dentry in self.leaving
         dentry.asked, dentry.lease = max(asked, dentry.asked), lease
         if result.obj_attributes is not None:
-            before = files.cache.newest(obj)
+            before = files.inodes.newest(obj)
             files.learn(result.obj_attributes, asked)
             if before is not None and before[0].ctime != result.obj_attributes.ctime:
                 files.kernel.invalidate(obj)
@@ -265,7 +266,7 @@ class Paths:
             self.leaving.difference_update(directories)
 
 
-async def together(*jobs: Job) -> None:
+async def together(*jobs: Job, in_order: bool = False) -> None:
     """Run the parts of a request at once, in one round trip.  Raise the error of the first that fails."""
     if len(jobs) < 2:
         for job in jobs:
@@ -273,7 +274,8 @@ async def together(*jobs: Job) -> None:
         return
     thread, errors = requester(), dict[int, Exception]()
 
-    async def run(number: int) -> None:
+    async def run(number: int, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        task_status.started()
         try:
             with interruptible(thread):
                 await jobs[number]()
@@ -282,7 +284,10 @@ async def together(*jobs: Job) -> None:
 
     async with trio.open_nursery() as nursery:
         for number in range(len(jobs)):
-            nursery.start_soon(run, number)
+            if in_order:  # Each job runs until its first wait before the next begins.
+                await nursery.start(run, number)
+            else:
+                nursery.start_soon(run, number)
     if errors:
         raise errors[min(errors)]
 

@@ -17,7 +17,6 @@ from typing import Final, NamedTuple, TypeGuard
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.dentries import Dentry
 from qunfs.fuse_client.paths import Paths, together
 from qunfs.fuse_client.purposes import Purpose, purpose_of
 from qunfs.nfs.beliefs import BELIEF_S
@@ -27,6 +26,7 @@ from qunfs.objects.permissions import SEARCH, granted
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import Files
+from qunfs.vfs.inodes import Dentry
 from qunfs.vfs.name_cache import Mark
 
 PAGE_BYTES: Final = 65_536
@@ -89,23 +89,20 @@ class Page(NamedTuple):
     names: READDIR3res
     entries: tuple[entryplus3, ...]
     asked: float
-    """This is when the request was sent that found the names so, by the attribute cache's clock."""
+    """This is when the request was sent that found the names so, by the inodes' clock."""
 
 
 class Pages:
     """Fetches a page in two steps: its names, and then the attributes of their objects."""
 
     def __init__(self, service: MetadataService, files: Files) -> None:
-        self._service, self._files, self._now = service, files, files.cache.now
+        self._service, self._files, self._now = service, files, files.inodes.now
         self.removed_at = -math.inf
         """This is when a program was last seen to remove one entry after the other."""
 
     @property
     def is_far(self) -> bool:
         return self._service.round_trip_s() >= FAR_S
-
-    async def names(self, who: Credentials, obj: int, cookie: int = 0, size: int = PAGE_BYTES) -> READDIR3res:
-        return await self._service.page(who, obj, cookie, size)
 
     async def complete(self, who: Credentials, obj: int, names: READDIR3res, asked: float) -> Page:
         """Add attributes to names that were just fetched."""
@@ -123,7 +120,7 @@ class Pages:
     async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
         service, objects = self._service, [*more, *{entry.fileid for entry in named(names.entries)}]
         is_removing = self._now() - self.removed_at < LATELY_S and shows_ids(names.dir_attributes, who)
-        lease_on = self._files.gathering.lease_on
+        lease_on = self._files.write_back.lease_on
         attributes: _Attributes = {}
 
         async def ask(some: Sequence[int]) -> None:
@@ -198,7 +195,7 @@ class Ahead:
 
     def __init__(self, service: MetadataService, files: Files, pages: Pages) -> None:
         self._service, self._files, self._pages = service, files, pages
-        self._now = files.cache.now
+        self._now = files.inodes.now
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._names = 0
         self._unopened: OrderedDict[int, _Siblings] = OrderedDict()
@@ -250,7 +247,7 @@ class Ahead:
 
     def keep(self, obj: int, who: Credentials, names: READDIR3res) -> None:
         """Keep a first page that will probably be wanted again."""
-        if not self._files.gathering.lease_on(obj):
+        if not self._files.write_back.lease_on(obj):
             self._hold(obj, self._begin(obj, who), names)
 
     def _find(self, obj: int, who: Credentials) -> _Directory | None:
@@ -281,7 +278,7 @@ class Ahead:
                 if directory.is_large:
                     names = await self._service.readdir(who, obj, 0, COOKIE_VERIFIER, LARGE_BYTES)
                 else:
-                    names = await self._pages.names(who, obj)
+                    names = await self._service.page(who, obj, 0, PAGE_BYTES)
                 if names.status is nfsstat3.NFS3_OK:
                     self._hold(obj, directory, names)
             finally:
@@ -293,7 +290,7 @@ class Ahead:
     async def _renewed(self, obj: int, directory: _Directory, names: READDIR3res) -> Page | None:
         """Renew a page, unless this mount changes the directory or gets a lock meanwhile."""
         page = await self._pages.renew(directory.who, obj, names)
-        if page is None or self._directories.get(obj) is not directory or page.asked < self._files.cache.outdated:
+        if page is None or self._directories.get(obj) is not directory or page.asked < self._files.inodes.outdated:
             self.drop(obj)
             return None
         return page
@@ -319,7 +316,7 @@ class Ahead:
 
     def _list_unless_known(self, obj: int, who: Credentials) -> bool:
         directory = self._find(obj, who)
-        if self._files.gathering.lease_on(obj) or (directory is not None and directory.is_listed):
+        if self._files.write_back.lease_on(obj) or (directory is not None and directory.is_listed):
             return False
         self._list(obj, directory or self._begin(obj, who))
         return True
@@ -353,12 +350,12 @@ class Ahead:
         Fetching them takes the round trip that the request would have taken.
         """
         files, now = self._files, self._now()
-        if not (files.names.is_believed and files.cache.left(now)) or files.gathering.lease_on(obj):
+        if not (files.names.is_believed and files.inodes.left(now)) or files.write_back.lease_on(obj):
             return False
         if purpose_of(thread) is not Purpose.LOOKS:  # an open asks in any case
             return False
         directory = self._find(obj, who) or self._begin(obj, who)
-        if files.cache.left(directory.scanned):
+        if files.inodes.left(directory.scanned):
             return False
         if now - directory.missed > IN_A_ROW_S:
             goes_on = self._pages.is_far and now - self._scanned < IN_A_ROW_S  # from the last directory to this one
@@ -444,17 +441,17 @@ class Removals:
         if not entries or obj is None or obj not in entries:
             return
         self._count(is_in_order=obj == next(iter(entries)))
-        asked, gathering = entries.pop(obj), self._files.gathering
+        asked, write_back = entries.pop(obj), self._files.write_back
         self._entries -= 1
         if self._in_a_row < 2:
             return
         if self._pages.is_far:
             self._confirm_path(directory, who, thread, paths)
-        if gathering.lease_on(obj) and gathering.lease_on(directory):
+        if write_back.lease_on(obj) and write_back.lease_on(directory):
             return
         if asked < _Asked.DELEGATION and self._takes(directory, entries):
             objects = [directory, obj, *_next(entries, _Asked.DELEGATION, TAKEN_AT_ONCE)]
-            objects = [each for each in objects if not gathering.lease_on(each)]
+            objects = [each for each in objects if not write_back.lease_on(each)]
             await self._fetch_histories(objects, who)
             await together(*[partial(self._service.take, who, each) for each in objects])
         elif asked < _Asked.HISTORIES and not self._service.can_update(obj):
@@ -463,7 +460,7 @@ class Removals:
             await self._fetch_histories([obj, *others], who)
 
     def _count(self, *, is_in_order: bool) -> None:
-        now = self._files.cache.now()
+        now = self._files.inodes.now()
         if now - self._last > LATELY_S:
             self._in_a_row = self._in_order = self._paid = 0
         self._last = now
@@ -474,11 +471,16 @@ class Removals:
             self._pages.removed_at = now
 
     def _takes(self, directory: int, entries: _Entries) -> bool:
-        """Nearby, taking an entry costs more than gathering its removal saves."""
-        gathering = self._files.gathering
-        if gathering.joins_changes or not self._pages.is_far or self._in_order < IN_ORDER_MIN or not gathering.lease():
+        """Nearby, taking an entry costs more than queuing its removal saves."""
+        write_back = self._files.write_back
+        if (
+            write_back.joins_changes
+            or not self._pages.is_far
+            or self._in_order < IN_ORDER_MIN
+            or not write_back.lease()
+        ):
             return False
-        return bool(gathering.lease_on(directory)) or 1 < len(entries) <= TAKEN_ENTRIES_MAX
+        return bool(write_back.lease_on(directory)) or 1 < len(entries) <= TAKEN_ENTRIES_MAX
 
     async def _fetch_histories(self, objects: list[int], who: Credentials) -> None:
         service = self._service
@@ -487,7 +489,7 @@ class Removals:
 
     def _confirm_path(self, directory: int, who: Credentials, thread: int, paths: Paths) -> None:
         """Ask for the directories on the path beside this removal, if the next one would have to wait for any."""
-        now, round_trip_s = self._files.cache.now(), self._service.round_trip_s()
+        now, round_trip_s = self._files.inodes.now(), self._service.round_trip_s()
         if round_trip_s >= BELIEF_S:
             return
         if not paths.doubts(thread, directory, since=now + _NEXT_REMOVAL * round_trip_s):

@@ -8,6 +8,7 @@ and it works in this very directory.
 import contextlib
 import fcntl
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -365,3 +366,9 @@ def _size(path: Path) -> int:
         return path.stat().st_size
     except OSError:
         return 0
+
+
+def raise_descriptor_limit() -> None:
+    """Allow this process as many descriptors as it may have.  Each open file of a mount or NFS server holds one."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -26,14 +26,15 @@ from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError, check
 from qunfs.vfs.files import Files
-from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.namespace import Namespace
 from qunfs.vfs.open_file import Basis, Handle, OpenFile
 from qunfs.vfs.replication import Replication
+from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import Range, joined
 
 REPORT_AFTER_S: Final = 2.0
@@ -62,14 +63,17 @@ class FileData:
         self,
         service: MetadataService,
         contents: ContentStore,
-        gathering: Gathering | None = None,
+        gathering: WriteBack | None = None,
         replication: Replication | None = None,
     ) -> None:
         self._service = service
-        self._cache = AttributeCache(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
+        self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
-        self._files = Files(contents, self._cache, None, lambda: WALL.after(WALL.now() + step_ns), gathering)
-        self._layer = FileLayer(service, contents, self._files, replication, on_lost_writes=self._fail)
+        self._files = Files(
+            contents, self._inodes, None, lambda: WALL.after(WALL.now() + step_ns), gathering, replication=replication
+        )
+        self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
+        self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}
         """With the time of the first such write."""
         self._written: dict[OpenFile, list[Range]] = {}
@@ -87,22 +91,22 @@ class FileData:
 
     def statvfs(self) -> os.statvfs_result:
         """The room for contents."""
-        return self._layer.statvfs()
+        return self._layer.contents.statvfs()
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
         """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""
         if attributes is None:
             return None
-        newest = self._cache.newest(attributes.fileid)
+        newest = self._inodes.newest(attributes.fileid)
         return self._seen(newest[0] if newest and newest[0].ctime > attributes.ctime else attributes)
 
     def _seen(self, attributes: fattr3) -> fattr3:
         return self._files.with_true_use(self._files.seen_here(attributes))
 
     def lost_link(self, attributes: fattr3 | None) -> None:
-        """An object has lost a name, perhaps its last."""
-        if attributes is not None and attributes.type is ftype3.NF3REG and attributes.nlink == 0:
-            self._files.removed(attributes.fileid, attributes)
+        """Note that an object has lost a name otherwise than through :attr:`namespace`."""
+        if attributes is not None:
+            self.namespace.lost_link(attributes.fileid, attributes, self._inodes.now())
 
     async def read(self, who: Credentials, obj: int, offset: int, count: int) -> tuple[bytes, fattr3]:
         """Bytes from an offset; fewer only at the end."""
@@ -212,13 +216,13 @@ class FileData:
         if file.dirty:
             await self._make_stable(file)
         if new.size is not None or (guard is None and is_file(file.object)):
-            await self._layer.know(file, who)
+            await self._layer.contents.know(file, who)
             guard = file.known.ctime if guard is None else guard
         require_wanted()
         if new.size is None:
             status, wcc = await self._service.setattr(who, file.object, new, guard)
             check(status)
-            self._files.learn(wcc.after, self._cache.now())  # or a WRITE under way would show the old mode as newer
+            self._files.learn(wcc.after, self._inodes.now())  # or a WRITE under way would show the old mode as newer
             return wcc
         _require_writable(who, file.known)
         if new.size > FILE_BYTES_MAX:

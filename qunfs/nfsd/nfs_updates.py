@@ -1,5 +1,6 @@
 """The NFS procedures that change something (RFC 1813, section 3.3): arguments in, a result out."""
 
+from collections.abc import Awaitable, Callable
 from enum import IntEnum
 from functools import partial
 from typing import Final
@@ -19,6 +20,7 @@ from qunfs.nfsd.structures import TEXT_BYTES_MAX, pack_post_op, pack_wcc, read_h
 from qunfs.nfsd.xdr import TRUE, Garbage, opaque, uint, uints
 from qunfs.objects.codes import VERIFIER_BYTES
 from qunfs.objects.rename import HIDDEN
+from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
 
 _OK: Final = nfsstat3.NFS3_OK
@@ -40,6 +42,7 @@ class Updates:
         self, service: MetadataService, access: Access, data: FileData, hints: Hints, locks: LockManager | None = None
     ) -> None:
         self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
+        self._namespace = data.namespace
 
     def _check(self, call: RpcCall) -> Check:
         """Whether a call that begins now is still wanted later.  If it is sent again, it is admitted anew."""
@@ -102,7 +105,7 @@ class Updates:
         else:
             new, verifier = read_sattr(call.arguments), b""
         grant, check = await self._grant(call, handle), self._check(call)
-        made = await service.create(grant.credentials, grant.obj, name, how, new._replace(size=None), verifier)
+        made = await self._make(grant, name, service.create, how, new._replace(size=None), verifier)
         if made.status is _OK and new.size is not None and (new.size or _was_there(made)):
             resized = await self._data.setattr(grant.credentials, made.obj, sattr3(size=new.size), None, check)
             made = made._replace(obj_attributes=resized.after)
@@ -111,13 +114,13 @@ class Updates:
     async def mkdir(self, call: RpcCall) -> bytes:
         service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
         grant = await self._grant(call, handle)
-        return self._made(grant, name, await service.mkdir(grant.credentials, grant.obj, name, new))
+        return self._made(grant, name, await self._make(grant, name, service.mkdir, new))
 
     async def symlink(self, call: RpcCall) -> bytes:
         service, (handle, name), new = self._once(call), read_place(call.arguments), read_sattr(call.arguments)
         target = call.arguments.opaque(TEXT_BYTES_MAX)
         grant = await self._grant(call, handle)
-        return self._made(grant, name, await service.symlink(grant.credentials, grant.obj, name, new, target))
+        return self._made(grant, name, await self._make(grant, name, service.symlink, new, target))
 
     async def mknod(self, call: RpcCall) -> bytes:
         service, (handle, name), kind = self._once(call), read_place(call.arguments), call.arguments.enum(ftype3)
@@ -126,7 +129,13 @@ class Updates:
         new = read_sattr(call.arguments)
         device = (call.arguments.uint(), call.arguments.uint()) if kind in _DEVICES else (0, 0)
         grant = await self._grant(call, handle)
-        return self._made(grant, name, await service.mknod(grant.credentials, grant.obj, name, kind, new, device))
+        return self._made(grant, name, await self._make(grant, name, service.mknod, kind, new, device))
+
+    async def _make(
+        self, grant: Grant, name: bytes, procedure: Callable[..., Awaitable[CREATE3res]], *arguments: object
+    ) -> CREATE3res:
+        make = partial(procedure, grant.credentials, grant.obj, name, *arguments)
+        return await self._namespace.make((grant.obj, name), make)
 
     def _made(self, grant: Grant, name: bytes, made: CREATE3res) -> bytes:
         result = uint(made.status)
@@ -140,25 +149,21 @@ class Updates:
         service, file, (handle, name) = self._once(call), read_handle(call.arguments), read_place(call.arguments)
         grant = await self._grant(call, handle)
         obj = self._access.beside(grant, file)
-        await self._data.before_naming(grant.credentials, obj)
-        got = await service.link(grant.credentials, obj, grant.obj, name)
+        got = await self._namespace.link(service, grant.credentials, obj, (grant.obj, name))
         attributes = pack_post_op(self._data.shown(got.file_attributes), grant.fsid)
         return uint(got.status) + attributes + pack_wcc(got.linkdir_wcc, grant.fsid)
 
     # ---- names that go
 
-    async def remove(self, call: RpcCall) -> bytes:
+    async def remove(self, call: RpcCall, *, directory: bool = False) -> bytes:
         service, (handle, name) = self._once(call), read_place(call.arguments)
         grant = await self._grant(call, handle)
-        got = await service.remove(grant.credentials, grant.obj, name, self._hints.of(grant.obj, name))
-        self._data.lost_link(got.obj_attributes)
+        hint = self._hints.of(grant.obj, name)
+        got = await self._namespace.remove(service, grant.credentials, (grant.obj, name), hint, directory=directory)
         return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
 
     async def rmdir(self, call: RpcCall) -> bytes:
-        service, (handle, name) = self._once(call), read_place(call.arguments)
-        grant = await self._grant(call, handle)
-        got = await service.rmdir(grant.credentials, grant.obj, name, self._hints.of(grant.obj, name))
-        return uint(got.status) + pack_wcc(got.dir_wcc, grant.fsid)
+        return await self.remove(call, directory=True)
 
     async def rename(self, call: RpcCall) -> bytes:
         service = self._once(call)
@@ -166,14 +171,12 @@ class Updates:
         grant = await self._grant(call, handle)
         to_dir = self._access.beside(grant, to_handle)
 
-        async def before_naming(obj: int, replaces: bool) -> None:
-            if to_name.startswith(HIDDEN) and not replaces:
-                await self._data.settle(obj)
-            else:
-                await self._data.before_naming(grant.credentials, obj, replaces)
+        async def before_hiding(who: Credentials, obj: int, replaces: bool) -> None:
+            """A client removes an open file by such a name, which announces no bytes."""
+            await (self._data.before_naming(who, obj, replaces) if replaces else self._data.settle(obj))
 
-        got = await service.rename(grant.credentials, grant.obj, name, to_dir, to_name, before_naming=before_naming)
-        self._data.lost_link(got.replaced_attributes)
+        before = before_hiding if to_name.startswith(HIDDEN) else None
+        got = await self._namespace.rename(service, grant.credentials, (grant.obj, name), (to_dir, to_name), 0, before)
         status = got.unfit or got.status  # clients hand it to rename(2) as it is
         return uint(status) + pack_wcc(got.fromdir_wcc, grant.fsid) + pack_wcc(got.todir_wcc, grant.fsid)
 

@@ -29,9 +29,8 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.survey import Survey
 from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.contents import ContentStore, read_all
+from qunfs.vfs.folder import ContentStore, Found, compare, read_all
 from qunfs.vfs.journal import JournalFile
-from qunfs.vfs.recovery import Found, compare
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5

@@ -17,7 +17,7 @@ from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster import FILE_NAME, Cluster, keys, load
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import journal, power_cuts
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 
 log = logging.getLogger(__name__)
 

@@ -12,15 +12,14 @@ from typing import Final
 import trio
 
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import may_give_up
-from qunfs.vfs.contents import ContentStore, read_all
-from qunfs.vfs.errors import StatusError
+from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.files import Files, mode_once_written
-from qunfs.vfs.loss_notes import LossNotes
+from qunfs.vfs.folder import ContentStore, read_all
 from qunfs.vfs.open_file import NEXT_PART_S, Handle, OpenFile
-from qunfs.vfs.write_errors import Gap
+from qunfs.vfs.write_errors import Gap, LossNotes
 
 _LOOK_S: Final = 0.002
 _PARTS_MAX: Final = 64
@@ -41,6 +40,13 @@ class Contents(ABC):
     async def fetch(self, file: OpenFile, who: Credentials) -> None:
         """Learn from the replicas what the file is now."""
 
+    async def know(self, file: OpenFile, who: Credentials) -> None:
+        """Have attributes of a file that are not older than the attribute time-out."""
+        if cached := self._files.cached(file.object):
+            self._files.learn(*cached)
+        else:
+            await self.fetch(file, who)
+
     @abstractmethod
     async def load(self, file: OpenFile) -> None:
         """Look for contents in the folder.  Raises NFS3ERR_IO if they are damaged."""
@@ -52,6 +58,14 @@ class Contents(ABC):
     @abstractmethod
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
         """Return bytes from an offset.  They are fewer only at the end of the file."""
+
+    @abstractmethod
+    async def first_data(self, file: OpenFile, start: int, end: int) -> range:
+        """Return the first run of data in a range, or an empty one at its end.  In doubt, all is data."""
+
+    @abstractmethod
+    def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
+        """Have a disk do fallocate(2), which counts as a write.  Return False if no disk has the contents."""
 
     @abstractmethod
     async def prepare_write(self, file: OpenFile, size: int) -> None:
@@ -76,6 +90,24 @@ class Contents(ABC):
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
         """Send a SETATTR that tells the replicas of the contents as they are here.  The file's lock is held."""
 
+    def statvfs(self) -> os.statvfs_result:
+        """Return the free space for contents."""
+        return self._store.statvfs()
+
+    # --- what only contents need that other clients can change too ----------------------------------------------------
+
+    def may_be_outdated(self, _file: OpenFile, /) -> bool:
+        """Return whether others may have changed the contents since they were last asked for."""
+        return False
+
+    async def refresh(self, _file: OpenFile, _who: Credentials, /) -> None:
+        """Follow what others have written.  If they have removed an open file, it lives on here."""
+        return
+
+    async def catch_up(self, _file: OpenFile, /) -> None:
+        """Have the bytes that a file's attributes promise, and all of them in their final place."""
+        return
+
     def take_back_queued(self, _file: OpenFile, /) -> bool:
         """The replicas have refused a queued commit.  Return whether its writes were kept, and are dirty again."""
         return False
@@ -94,12 +126,20 @@ class Contents(ABC):
             if durable or file.dirty:
                 await self._commit_once(file, durable, whole)
             if file.is_queued:
-                await self._files.gathering.flush()
+                await self._files.write_back.flush()
                 await self._commit_once(file, False, whole)  # If the queued commit was refused, it is dirty again.
             if file.object in self._notes.own and not (file.dirty or self._errors.has(file.object)):
                 await self._notes.take_back(file.object)
         finally:
             self._files.unpin(file)
+
+    async def commit_for_another(self, file: OpenFile) -> None:
+        """Commit for somebody who has not written.  If that fails, the writer's own commit is going to say why."""
+        try:
+            await self.commit(file)
+        except FAILURES as error:
+            if isinstance(error, OperationGivenUp):
+                raise
 
     async def _commit_once(self, file: OpenFile, durable: bool, whole: bool) -> None:
         """If another store has taken the file over, appends follow it there while it is empty."""

@@ -6,37 +6,62 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import ClassVar, Final
 
-from qunfs.base.recent import remember
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE, granted, is_superuser, mode_without_set_id
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.attribute_cache import AttributeCache, relatime_due
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import GONE, StatusError
-from qunfs.vfs.gathering import Gathering
-from qunfs.vfs.kernel import Kernel
+from qunfs.vfs.folder import ContentStore, as_left
+from qunfs.vfs.inodes import Inodes, relatime_due
 from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.open_file import OpenFile
-from qunfs.vfs.recovery import as_left
+from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.replication import Replication
+from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import WriteErrors
-
-T = TypeVar("T")  # a name of the release
 
 log = logging.getLogger(__name__)
 
 SMALL_BYTES: Final = 64 * 1024
 """Up to this size a file counts as taking what its size needs, which saves most requests a look at the disk."""
 
-TIMES_MAX: Final = 16_384
-"""The local access times of so many objects are remembered."""
-
 REMOVED_MAX: Final = 1024
-"""So many removed files, and as many directories, are kept until the kernel forgets them, mostly at once."""
+"""So many removed objects are kept until the kernel forgets them, which it mostly does at once."""
+
+
+class Kernel:
+    """What the file layer tells a kernel and asks of it.  This class stands for none, as at an NFS server."""
+
+    orders_writes: ClassVar[bool] = False
+    """Whether the kernel keeps a file's writes apart from its truncations."""
+
+    def answered(self, _obj: int, _size: int, _find: Callable[[int], OpenFile | None], /) -> bool:
+        """The kernel is given a file's attributes.  Return whether it may keep them."""
+        return True
+
+    def invalidate(self, obj: int, /) -> None:
+        """The attributes have changed without the kernel."""
+
+    def grew(self, obj: int, /) -> None:
+        """Local contents were found longer than the kernel has been told."""
+
+    def truncated(self, obj: int, size: int, /) -> None:
+        """Replicated contents have the size that the kernel has asked for."""
+
+    def written(self, obj: int, end: int, /) -> None:
+        """The kernel has written replicated contents up to an offset, by its own count."""
+
+    def misplaced(self, file: OpenFile, /) -> None:
+        """The kernel has appended at another end than the true one."""
+
+    def opened(self, handle: Handle, /) -> None:
+        """An open is about to succeed; StatusError refuses it."""
+
+    def released(self, handle: Handle, /) -> None:
+        """A handle that the kernel has had ends."""
 
 
 class Files:
@@ -45,38 +70,29 @@ class Files:
     def __init__(
         self,
         contents: ContentStore,
-        cache: AttributeCache,
+        inodes: Inodes,
         names: NameCache | None = None,
         now_ns: Callable[[], int] = WALL.now,
-        gathering: Gathering | None = None,
+        write_back: WriteBack | None = None,
         kernel: Kernel | None = None,
+        *,
+        replication: Replication | None = None,
+        keeps_atimes: bool = False,
     ) -> None:
-        self.gathering: Final = gathering or Gathering()
-        self.kernel = kernel or Kernel()
-        self.keeps_atimes = False
-        """Whether reading leaves access times alone."""
-        self._refused = 0
-        self.cache: Final = cache
-        self._names = names
+        """Without ``names`` none are remembered.  With ``keeps_atimes`` reading leaves access times alone."""
+        self._contents, self._keeps_atimes = contents, keeps_atimes
+        self.inodes: Final = inodes
+        self.names: Final = names or NameCache(capacity=0)
         self.now_ns: Final = now_ns
-        self._contents = contents
-        self.stores: Final = {b"", contents.identity}
-        """This mount can use the contents of these stores."""
-        self._open: dict[int, OpenFile] = {}
-        self._atimes: OrderedDict[int, int] = OrderedDict()
+        self.write_back: Final = write_back or WriteBack()
+        self.kernel, self.replication = kernel or Kernel(), replication
+        self.stores: Final = {b"", contents.identity} | (set() if replication is None else {REPLICATED})
+        """This front end can use the contents of these stores."""
         self.errors: Final = WriteErrors(contents.syncing.failed)
-        self.on_gone: Final[list[Callable[[int], object]]] = [self.forget_atime, self.errors.forget]
-        """Each drops what it keeps of an object that is removed and no longer in use."""
-        self._directories: OrderedDict[int, fattr3] = OrderedDict()
-        """The kernel may still ask for these removed directories."""
+        self._refused = 0
+        self._open: dict[int, OpenFile] = {}
         self._held: OrderedDict[int, fattr3 | OpenFile] = OrderedDict()
-        """It may still ask for these removed files.  Each is only set aside until it is used, and then pinned."""
-
-    @property
-    def names(self) -> NameCache:
-        """The name cache, which only a mount has."""
-        assert self._names is not None
-        return self._names
+        """The kernel may still ask for these removed objects.  Each is set aside until it is used, and then pinned."""
 
     def find(self, obj: int) -> OpenFile | None:
         """Return the open file of an object, if it is in use and its attributes are known."""
@@ -143,45 +159,44 @@ class Files:
         """Take note of attributes that the service gave.  They were ``asked`` for then, by the cache's clock."""
         if attributes is None:
             return
-        if self._refused != self.gathering.refused:
+        if self._refused != self.write_back.refused:
             self._forget_refused()
         file = self._open.get(attributes.fileid)
         if file is not None:
             is_new = file.learn(attributes)
             if file.removed:
                 return
-            if is_new and file.local.cut and self.is_here(attributes) and not self.gathering.is_unsent(file.object):
+            if is_new and file.local.cut and self.is_here(attributes) and not self.write_back.is_unsent(file.object):
                 file.catch_up()
-        if attributes.type is ftype3.NF3DIR and self._names is not None:
-            self._names.saw(attributes, asked)
-        self.cache.learn(attributes, asked)
+        if attributes.type is ftype3.NF3DIR:
+            self.names.saw(attributes, asked)
+        self.inodes.learn(attributes, asked)
 
     def cached(self, obj: int) -> tuple[fattr3, float] | None:
         """Return fresh attributes for :meth:`learn`, but none that come from a refused update."""
-        if self._refused != self.gathering.refused:
+        if self._refused != self.write_back.refused:
             self._forget_refused()
-        return self.cache.fresh(obj)
+        return self.inodes.fresh(obj)
 
     def _forget_refused(self) -> None:
         """A refused update takes ctimes back, so what it has left here would pass for newer than the truth."""
-        self._refused = self.gathering.refused
-        for obj in self.gathering.spared:
+        self._refused = self.write_back.refused
+        for obj in self.write_back.spared:
             self._uncache(obj)
             self.forgotten(obj)
             if obj in self._open:
                 self._open[obj].doubt()
 
     def _uncache(self, obj: int) -> None:
-        self.cache.forget(obj)
-        if self._names is not None:
-            self._names.drop(obj)
+        self.inodes.forget(obj)
+        self.names.drop(obj)
 
     def drop_writes(self, file: OpenFile, why: str) -> None:
         """Give up a file's uncommitted writes, and record their loss."""
         log.error("object %x: %s", file.object, why)
         file.drop_writes()
         self.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_IO))
-        self.cache.forget(file.object)
+        self.inodes.forget(file.object)
         self.kernel.misplaced(file)
 
     def check(self, status: nfsstat3, obj: int) -> None:
@@ -217,7 +232,7 @@ class Files:
                 attributes = _with_changes(file, attributes)
         if self._contents.cuts.spans and (file is None or not (file.dirty or file.removed)):
             attributes = as_left(self._contents, attributes)
-        atime = self._atimes.get(obj)
+        atime = self.atime(obj)
         if atime is not None and atime > attributes.atime:
             attributes = attributes._replace(atime=atime)
         return attributes
@@ -236,23 +251,24 @@ class Files:
 
     def atime(self, obj: int) -> int | None:
         """Return the access time that was kept locally, if any."""
-        return self._atimes.get(obj)
+        inode = self.inodes.get(obj)
+        return None if inode is None else inode.atime
 
     def forget_atime(self, obj: int) -> None:
-        """Somebody set the access time: what was kept locally is void."""
-        self._atimes.pop(obj, None)
+        """Drop the access time that was kept locally, because somebody sets one."""
+        self.inodes.use(obj).atime = None
 
     def accessed(self, attributes: fattr3) -> None:
         """Contents, a listing or a link were read; relatime decides whether that shows."""
         now_ns = self.now_ns()
-        if not self.keeps_atimes and relatime_due(self.seen_here(attributes), now_ns):
-            remember(self._atimes, attributes.fileid, now_ns, TIMES_MAX)
+        if not self._keeps_atimes and relatime_due(self.seen_here(attributes), now_ns):
+            self.inodes.use(attributes.fileid).atime = now_ns
 
     # --- removal ----------------------------------------------------------------------------------------------------
 
     def removed(self, obj: int, attributes: fattr3) -> None:
         """The last name of a file went away: its contents go too, as soon as nobody has them open."""
-        self.cache.forget(obj)
+        self.inodes.forget(obj)
         file = self._open.get(obj)
         if file is None:
             self._forget(obj)
@@ -262,17 +278,17 @@ class Files:
         fd = self._contents.open(obj) if is_news and not file.local.loaded else None
         file.remove(attributes, partial(self._has_contents, file), fd)
         if is_news and not attributes.nlink:
-            self.gathering.afterwards(obj, file.confirm_removal)
+            self.write_back.afterwards(obj, file.confirm_removal)
         self.detach(obj)
 
     def hold(self, obj: int, attributes: fattr3) -> None:
-        """Keep a removed file that the kernel still knows: a bind mount or O_PATH may use it until it is forgotten."""
+        """Keep a removed object until the kernel forgets it.  A bind mount, O_PATH or a program in it may use it."""
         if obj in self._open:
             if obj not in self._held:
                 self._held[obj] = self.pin(obj)
             self.removed(obj, attributes)
         else:
-            self.cache.forget(obj)
+            self.inodes.forget(obj)
             self._held[obj] = attributes
             self._dispose(obj, self._contents.set_aside)
         if len(self._held) > REMOVED_MAX:
@@ -291,11 +307,9 @@ class Files:
     def forgotten(self, obj: int) -> None:
         """The kernel has dropped an inode."""
         held = self._held.pop(obj, None)
-        if held is None:
-            self.forget_directory(obj)
-        elif isinstance(held, OpenFile):
+        if isinstance(held, OpenFile):
             self.unpin(held)
-        else:
+        elif held is not None:
             self._forget(obj)
             self._dispose(obj, self._contents.discard)
 
@@ -305,9 +319,11 @@ class Files:
             self.forgotten(obj)
 
     def _forget(self, obj: int) -> None:
-        self.kernel.forget(obj)
-        for forget in self.on_gone:
-            forget(obj)
+        """Drop all that is kept of an object which is removed and no longer in use."""
+        self.inodes.drop(obj)
+        self.errors.forget(obj)
+        if self.replication is not None and self.replication.unsaved is not None:
+            self.replication.unsaved.drop(obj)
 
     def detach(self, obj: int) -> None:
         """Remove the contents of a removed file that is still open."""
@@ -324,20 +340,14 @@ class Files:
                     "contents of removed object %x stay in the contents folder until qunfs fsck: %s", obj, error
                 )
 
-        self.gathering.afterwards(obj, attempt)
+        if is_file(obj):
+            self.write_back.afterwards(obj, attempt)
 
-    def directory_removed(self, attributes: fattr3) -> None:
-        """A directory went away: programs may still be in it, or have it open, and look at it."""
-        remember(self._directories, attributes.fileid, attributes, REMOVED_MAX)
-
-    def removed_directory(self, obj: int) -> fattr3 | None:
-        """Return the last attributes of a directory that this mount removed, while the kernel knows it."""
-        return self._directories.get(obj)
-
-    def forget_directory(self, obj: int) -> None:
-        """Nobody is going to ask for a removed directory."""
-        if self._directories.pop(obj, None) is not None:
-            self._forget(obj)
+    def outlives(self, file: OpenFile, status: nfsstat3) -> bool:
+        """Return whether a status means that another client has removed a file which is open here, and so lives on."""
+        if is_gone := status in GONE and file.handles > 0:
+            self.removed_elsewhere(file)
+        return is_gone
 
     def removed_elsewhere(self, file: OpenFile) -> None:
         """Another client has removed an open file.

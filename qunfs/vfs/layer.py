@@ -18,18 +18,13 @@ from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.commits import Contents
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.files import Files, may_read, may_write
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.local import LocalContents
-from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
-from qunfs.vfs.power_cuts import forget_appends
 from qunfs.vfs.replicated import ReplicatedContents
-from qunfs.vfs.replication import Replication
-from qunfs.vfs.roots import is_behind, is_replicated, may_be_outdated
-from qunfs.vfs.syncing import regularly
-from qunfs.vfs.write_errors import ALL, Gap, leave_refused
+from qunfs.vfs.write_errors import ALL, Gap, LossNotes, leave_refused
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +37,7 @@ class FileLayer:
         service: MetadataService,
         store: ContentStore,
         files: Files,
-        replication: Replication | None = None,
+        locker: Locker | None = None,
         *,
         revalidate: bool = True,
         on_lost_writes: Callable[[], None] | None = None,
@@ -52,32 +47,32 @@ class FileLayer:
         With ``on_lost_writes``, local contents are synced before the replicas hear of a greater size, and it is called
         if that fails.
         """
-        self._store, self._files, self._replication, self._revalidate = store, files, replication, revalidate
-        self._kernel, self._gathering, self._errors = files.kernel, files.gathering, files.errors
+        self._store, self._files, self._locker, self._revalidate = store, files, locker, revalidate
+        self._kernel, self._write_back, self._errors = files.kernel, files.write_back, files.errors
+        self._replication = replication = files.replication
         nursery, unsaved = (None, None) if replication is None else (replication.nursery, replication.unsaved)
-        self.notes: Final = LossNotes(service, files, nursery, unsaved)
+        self.notes: Final = LossNotes(service, files.errors, files.inodes, files.learn, nursery, unsaved)
         local = LocalContents(service, store, files, self.notes, on_lost_writes)
-        self._contents: Final[Contents] = (
+        self.contents: Final[Contents] = (
             local
             if replication is None
             else ReplicatedContents(service, store, files, self.notes, local, replication, self._is_locking)
         )
-        self._gathering.tell_lost_writes(self._commit_refused, self._errors.has)
+        self._write_back.tell_lost_writes(self._commit_refused, self._errors.has)
         self._writes_never_wait = replication is None and files.kernel.orders_writes
         self._mapped: set[OpenFile] = set()
-        """Pages of a mapping have come to these replicated files since they were opened."""
-        self.locker: Locker | None = None
+        """Pages of a mapping have come to these files since they were opened."""
 
     def _is_locking(self, uid: int, obj: int) -> bool:
-        return self.locker is not None and self.locker.guards(uid, obj)
+        return self._locker is not None and self._locker.guards(uid, obj)
 
     def _commit_refused(self, obj: int) -> None:
         """The replicas have refused a queued commit, and so the next fsync of any file fails.
 
         The file gets a note only if its blocks were refused.  Otherwise it has another writer's bytes, which are whole.
         """
-        file, unstored = self._files.find(obj), self._gathering.unstored.pop(obj, None)
-        if file is not None and self._contents.take_back_queued(file):
+        file, unstored = self._files.find(obj), self._write_back.unstored.pop(obj, None)
+        if file is not None and self.contents.take_back_queued(file):
             return
         is_open = file is not None and file.replicated is not None and not file.removed
         # The writer of a closed file has only that next fsync to hear it from.
@@ -88,15 +83,6 @@ class FileLayer:
     async def _note_unstored(self, obj: int, who: Credentials, error: Exception) -> None:
         if self._errors.has(obj):
             await self.notes.leave(obj, who, error)
-
-    async def recover(self) -> None:
-        """See to the writes that the last mount has taken with it.  This comes before the first request."""
-        await self.notes.take_over()
-
-    def statvfs(self) -> os.statvfs_result:
-        """Return the free space for contents."""
-        local = self._store.statvfs()
-        return local if self._replication is None else self._replication.statvfs(local)
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
@@ -110,13 +96,15 @@ class FileLayer:
         *,
         fetched: bool = False,
         truncates: Callable[[], bool | None] = bool,
+        opener: Credentials | None = None,
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
 
         ``looked_up`` says that this very open has just looked the name up, so those attributes will do.
-        ``fetched`` says that the caller has pinned the file and called :meth:`fetch`.
+        ``fetched`` says that the caller has pinned the file and fetched it.
         ``truncates`` tells whether a truncation follows.  If it cannot tell, bad contents fail only reads and writes.
         ``permit`` checks the attributes where no kernel has, and raises an error to refuse.
+        ``opener`` is the user who gets the handle, if a capability has let it open with other credentials.
         """
         writing = flags & os.O_ACCMODE != os.O_RDONLY
         if writing and self._replication is not None and not self._replication.may_write():  # or only close would tell
@@ -127,7 +115,7 @@ class FileLayer:
             if cached is not None and cached[0].store == self._store.identity:  # others change without a word to us
                 self._files.learn(*cached)
             elif not fetched:
-                await self._contents.fetch(file, credentials)
+                await self.contents.fetch(file, credentials)
             if permit is not None:
                 permit(file.known)
             else:
@@ -135,22 +123,21 @@ class FileLayer:
             if flags & os.O_TRUNC:
                 await self.truncate(file, sattr3(size=0), credentials)
             elif writing and not self._files.is_here(file.known):
-                await self._contents.take_over_if_empty(file, credentials)
+                await self.contents.take_over_if_empty(file, credentials)
             refusal = await self._find_contents(file, flags, truncates)
-            handle = self._handle(file, credentials, flags)
-            handle.keeps_atime = bool(flags & os.O_NOATIME)
+            handle = self._handle(file, opener or credentials, flags)
             self._kernel.opened(handle)
         except BaseException:
             self._files.unpin(file)
             raise
-        file.add_handle(handle, refusal)
+        file.add_handle(handle, refusal, credentials)
         return handle
 
     def _handle(self, file: OpenFile, who: Credentials, flags: int) -> Handle:
-        access, appends = flags & os.O_ACCMODE, bool(flags & os.O_APPEND)
+        access, appends, keeps_atime = flags & os.O_ACCMODE, bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
         can_map, writes = access == os.O_RDWR, access != os.O_RDONLY
-        refused, seen = self._gathering.refused, self._errors.count
-        return Handle(file, who, appends=appends, can_map=can_map, writes=writes, refused=refused, seen=seen)
+        refused, seen = self._write_back.refused, self._errors.count
+        return Handle(file, who, keeps_atime, appends, can_map, writes, refused, seen=seen, rebases=file.rebases)
 
     def _require_access(self, attributes: fattr3, flags: int, who: Credentials) -> None:
         """Check an open by the present attributes, because the kernel may have gone by older ones."""
@@ -164,13 +151,13 @@ class FileLayer:
         """Raise why the contents cannot be used.  If a truncation may follow, return that reason instead."""
         if file.known.size and not self._files.is_here(file.known) and truncates() is not False:
             return nfsstat3.NFS3ERR_REMOTE
-        if file.known.size and flags & os.O_ACCMODE and not (file.local.loaded or is_replicated(file)) and truncates():
+        if file.known.size and flags & os.O_ACCMODE and not file.local.loaded and truncates():
             return nfsstat3.NFS3ERR_IO
         self._files.require_here(file)
         try:
             if not file.local.loaded or file.local.mending:
                 await self._load(file, flags)
-            self._contents.opened(file)
+            self.contents.opened(file)
         except StatusError as error:
             if error.status is nfsstat3.NFS3ERR_STALE or truncates() is False:
                 raise
@@ -185,7 +172,7 @@ class FileLayer:
     async def _load(self, file: OpenFile, flags: int) -> None:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
         try:
-            await self._contents.load(file)
+            await self.contents.load(file)
             if not file.dirty:
                 self._errors.make_up(file.object, Gap.UNCOMMITTED)
         except StatusError:
@@ -199,47 +186,8 @@ class FileLayer:
         file.add_handle(handle)
         if file.attributes is None:
             file.learn(attributes)
-        self._contents.opened(file, attributes)
+        self.contents.opened(file, attributes)
         return handle
-
-    async def fetch(self, file: OpenFile, credentials: Credentials) -> None:
-        """Learn from the replicas what a file is now."""
-        await self._contents.fetch(file, credentials)
-
-    async def know(self, file: OpenFile, credentials: Credentials) -> None:
-        """Have attributes of a file, not older than the attribute time-out.  A root is never cached."""
-        cached = self._files.cached(file.object) if self._replication is None else None
-        if cached is not None:
-            self._files.learn(*cached)
-        else:
-            await self._contents.fetch(file, credentials)
-
-    def outdated(self, obj: int) -> OpenFile | None:
-        """Return the open file of an object if others may have changed its contents since it was last asked for."""
-        file = self._files.find(obj)
-        return file if file is not None and may_be_outdated(file, self._files) else None
-
-    async def before_unlink(self, file: OpenFile, credentials: Credentials) -> None:
-        """Fetch an :meth:`outdated` file.  Once it has no name, nobody can ask what others have written to it."""
-        with self._files.using(file.object), suppress(StatusError):
-            await self._contents.fetch(file, credentials)
-
-    async def catch_up(self, file: OpenFile) -> None:
-        """Have the bytes of a replicated file that its attributes promise, and all of them in their final place."""
-        if await is_behind(file, self._files):
-            with suppress(StatusError):
-                await self._contents.fetch(file, file.opener)
-        if file.draft is not None and file.draft.has_appends:
-            await self._commit_for_another(file)
-
-    async def _commit_for_another(self, file: OpenFile) -> None:
-        """Commit for somebody who has not written.  If that fails, the writer's own commit is going to say why."""
-        try:
-            await self.commit(file)
-        except OperationGivenUp:
-            raise
-        except FAILURES:
-            pass
 
     # --- contents -----------------------------------------------------------------------------------------------------
 
@@ -247,21 +195,21 @@ class FileLayer:
         """Read contents from an offset.  The bytes are fewer only at the end of the file."""
         if handle.file.refusals:
             self._require_usable(handle)
-        if self.locker is not None and handle.file.object in self.locker.keepers:
+        if self._locker is not None and handle.file.object in self._locker.keepers:
             return self._read_locked(handle, offset, size)
-        return self._contents.read(handle, offset, size)
+        return self.contents.read(handle, offset, size)
 
     async def _read_locked(self, handle: Handle, offset: int, size: int) -> bytes:
         """What was read under a lock that is lost may be half of the next holder's work."""
-        data = await self._contents.read(handle, offset, size)
+        data = await self.contents.read(handle, offset, size)
         await self.admit(handle)
         return data
 
     async def admit(self, handle: Handle) -> None:
         """Wait while the locks of a handle's user are in doubt.  Raises LockLost."""
         uid, obj = handle.credentials.uid, handle.file.object
-        if self.locker is not None and not self.locker.admits(uid, obj):
-            await self.locker.admit(uid, obj)
+        if self._locker is not None and not self._locker.admits(uid, obj):
+            await self._locker.admit(uid, obj)
 
     async def write(
         self,
@@ -282,55 +230,31 @@ class FileLayer:
         discards = handle.file.discards
         if handle.file.refusals:
             self._require_usable(handle)
-        if self.locker is not None and self.locker.keepers:
+        if self._locker is not None and self._locker.keepers:
             if mapped:
-                self.locker.got_pages(handle.credentials.uid, handle.file.object)
+                self._locker.got_pages(handle.credentials.uid, handle.file.object)
             await self.admit(handle)
         file, appends = handle.file, handle.appends if appends is None else appends
         is_here = self._files.is_here(file.known)
         if self._writes_never_wait and before is None and is_here:
-            return self._contents.write(handle, offset, data, appends)
+            return self.contents.write(handle, offset, data, appends)
         if not is_here and (file.local.appended_from is not None or not file.dirty):
-            await self._contents.take_over_if_empty(file, handle.credentials)
-        await self._contents.prepare_write(file, len(data))
+            await self.contents.take_over_if_empty(file, handle.credentials)
+        await self.contents.prepare_write(file, len(data))
         async with file.lock:  # apart from truncations and commits
             if mapped and file.discards != discards:  # these pages are older than that
                 raise LockLost
-            if self.locker is not None and self.locker.keepers:  # raises if a lock was lost during those waits
-                self.locker.admits(handle.credentials.uid, file.object)
-                if file.replicated is not None:
-                    self.locker.wrote(handle.credentials.uid, file.object)
+            if self._locker is not None and self._locker.keepers:  # raises if a lock was lost during those waits
+                self._locker.admits(handle.credentials.uid, file.object)
+                self._locker.wrote(handle.credentials.uid, file.object)
             if before is not None:
                 before()
-            written = self._contents.write(handle, offset, data, appends) if data else 0
-            if file.replicated is not None:
-                if mapped:
-                    self._mapped.add(file)
-                elif halved or file.replicated.halved is not None:
-                    file.note_append(halved)
+            written = self.contents.write(handle, offset, data, appends) if data else 0
+            if mapped:
+                self._mapped.add(file)
+            else:
+                file.note_append(halved)
             return written
-
-    async def extend(self, handle: Handle, size: int) -> None:
-        """Make a file at least so long.  A truncation would cut it if another mount has just made it longer."""
-        if size > handle.file.size:
-            await self.write(handle, 0, b"", lambda: self._contents.write(handle, size, b""), appends=False)
-
-    async def require_space(self, file: OpenFile, size: int) -> None:
-        """Raise ENOSPC or EDQUOT unless the block servers can take so much more.  A folder's disk says it by itself."""
-        await self._contents.prepare_write(file, size)
-
-    async def change_in_folder(self, handle: Handle, change: Callable[[int], None]) -> None:
-        """Have a call change local contents by their descriptor.  It counts as a write, and must keep the size."""
-
-        def before() -> None:
-            if is_replicated(handle.file):  # since the caller has looked
-                raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
-            self._contents.write(handle, 0, b"")
-            assert handle.file.local.fd is not None
-            forget_appends(handle.file.local.fd)
-            change(handle.file.local.fd)
-
-        await self.write(handle, 0, b"", before, appends=False)
 
     async def watch_pages(self, file: OpenFile, writing: Awaitable[int]) -> int:
         """Await a write of mapped pages.  Their program has been told success, so a failure is a loss."""
@@ -348,7 +272,7 @@ class FileLayer:
 
         ``granted`` says that an open for writing permits it.  If the ctime is not ``guard``, this raises NOT_SYNC.
         """
-        await self._contents.truncate(file, new, credentials, granted, guard)
+        await self.contents.truncate(file, new, credentials, granted, guard)
         if file.known.loss and not new.size and not file.removed:
             await self.notes.emptied(file.object, credentials)
 
@@ -356,20 +280,16 @@ class FileLayer:
 
     def commit(self, file: OpenFile, *, durable: bool = False) -> Awaitable[None]:
         """Tell the replicas of a file's writes.  With ``durable`` local contents are synced first."""
-        return self._contents.commit(file, durable=durable)
-
-    async def set_with_changes(self, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
-        """Commit together with a SETATTR that has no size.  Return False if that SETATTR must go by itself."""
-        return await self._contents.commit_with(file, new, credentials)
+        return self.contents.commit(file, durable=durable)
 
     async def flush(self, handle: Handle) -> None:
         """Serve close(2).  Whoever opens the file next sees what was written, unless the mount writes back."""
         if not handle.writes:
             return  # A reader neither waits for the commit of another's writes nor gets its error.
         try:
-            if handle.file.dirty or self._gathering.holds_up_close(handle.file.object):
+            if handle.file.dirty or self._write_back.holds_up_close(handle.file.object):
                 await self._commit_for_close(handle.file)
-            if self._gathering.has_dropped(handle.file.object, handle.refused):
+            if self._write_back.has_dropped(handle.file.object, handle.refused):
                 raise StatusError(nfsstat3.NFS3ERR_IO)
             self._check(handle)
         except FAILURES:
@@ -378,21 +298,21 @@ class FileLayer:
 
     async def _commit_for_close(self, file: OpenFile) -> None:
         """A mode or time that is queued for an open file travels with the commit, and close waits for both."""
-        gathering = self._gathering
+        write_back = self._write_back
         try:
-            with gathering.deferring(file.object) if gathering.holds_up_close(file.object) else nullcontext():
+            with write_back.deferring(file.object) if write_back.holds_up_close(file.object) else nullcontext():
                 await self.commit(file)
         except FAILURES as error:  # The note cannot wait for the release, which may follow the shell's next command.
             await self.notes.leave(file.object, file.writer, error)
             raise
-        if gathering.holds_up_close(file.object):
-            await gathering.flush()
+        if write_back.holds_up_close(file.object):
+            await write_back.flush()
 
     async def fsync(self, handle: Handle) -> None:
         """Serve fsync(2), which also waits for all queued updates.  Any error stands for all losses so far."""
         try:
             await self.commit(handle.file, durable=True)
-            await self._gathering.sync()
+            await self._write_back.sync()
             self._check(handle)
         except OperationGivenUp:  # Its program is being killed, or is going to repeat the call.
             raise
@@ -405,7 +325,7 @@ class FileLayer:
     def _check(self, handle: Handle) -> None:
         """Raise EIO if the file's creation was refused, or else the error of a loss that is new to the handle."""
         file = handle.file
-        if file.removed and file.changes and file.replicated is not None and file.object in self._gathering.spared:
+        if file.removed and file.changes and file.replicated is not None and file.object in self._write_back.spared:
             raise StatusError(nfsstat3.NFS3ERR_IO)
         if (status := self._errors.error_since(file.object, handle.seen)) is not None:
             raise StatusError(status)
@@ -433,7 +353,7 @@ class FileLayer:
         except OSError as error:
             failures.append(error)
         try:
-            await self._gathering.sync()
+            await self._write_back.sync()
         except StatusError as error:
             failures.append(error)
         if (status := self._errors.take_for_directory(covers)) is not None:
@@ -444,7 +364,7 @@ class FileLayer:
     async def commit_mapped(self) -> None:
         """A new name may announce what a mapping has written, and munmap(2) waits for no commit.  So this does."""
         for file in list(self._mapped):
-            await self._commit_for_another(file)
+            await self.contents.commit_for_another(file)
 
     async def before_naming(self, who: Credentials, obj: int, replaces: bool = False) -> None:
         """Commit a file before it gets a new name, which announces its bytes.  Raises why some are not stored.
@@ -459,10 +379,6 @@ class FileLayer:
         if file is not None and (needs_sync or file.dirty or file.is_queued):
             await self.commit(file, durable=replaces)
         await self.notes.require_whole(obj, who, replaces)
-
-    async def commit_regularly(self) -> None:
-        """Commit the local files of a mount that stay open, until cancelled."""
-        await regularly(self.commit_local)
 
     async def commit_local(self) -> None:
         """After a power cut the replicas' word counts, so they must not be far behind the folder's disk."""
@@ -492,8 +408,8 @@ class FileLayer:
                 self._errors.mark_heard(file.object, handle.told)
             if file.handles == 1:
                 self._mapped.discard(file)
-                if self.locker is not None:
-                    self.locker.closed(file.object)
+                if self._locker is not None:
+                    self._locker.closed(file.object)
             self._kernel.released(handle)
             self.abandon(handle)
 

@@ -4,21 +4,27 @@ The store that wrote first owns the contents.  Elsewhere the file can be looked 
 until somebody truncates it to zero and so takes it over.
 """
 
+import ctypes
 import errno
 import logging
 import os
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
+from typing import Final
 
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.commits import Contents
-from qunfs.vfs.contents import (
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.files import Files
+from qunfs.vfs.folder import (
     ContentStore,
+    Found,
     Stamp,
+    compare,
     end_of,
     is_cut,
     is_marked,
@@ -27,19 +33,18 @@ from qunfs.vfs.contents import (
     mark_cut,
     read_all,
     shorten,
+    size_of,
     stamp,
     unmark,
     write_all,
 )
-from qunfs.vfs.errors import GONE, StatusError
-from qunfs.vfs.files import Files
-from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
-from qunfs.vfs.power_cuts import note_append, note_overwrite
-from qunfs.vfs.recovery import Found, compare, size_of
-from qunfs.vfs.write_errors import Gap
+from qunfs.vfs.power_cuts import forget_appends, note_append, note_overwrite
+from qunfs.vfs.write_errors import Gap, LossNotes
 
 log = logging.getLogger(__name__)
+
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class LocalContents(Contents):
@@ -62,11 +67,11 @@ class LocalContents(Contents):
     async def fetch(self, file: OpenFile, who: Credentials) -> None:
         if file.removed:
             return
-        asked = self._files.cache.now()
+        asked = self._files.inodes.now()
         result = await self._service.getattr(who, file.object)
         if not file.removed:  # by this mount, meanwhile
             self._files.check_itself(result.status, file.object)
-            cached = self._files.cache.fresh(file.object)
+            cached = self._files.inodes.fresh(file.object)
             self._files.learn(result.obj_attributes, asked)
             if cached is not None and cached[0].ctime != file.known.ctime:
                 self._kernel.invalidate(file.object)
@@ -129,26 +134,26 @@ class LocalContents(Contents):
             size,
         )
         new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
-        file.local.mending = True
-        try:
+        with self._mending(file, "size"):
             await self.send(file, new, file.owner, known.ctime)
             file.settle(file.changes)
-        except (StatusError, OperationRefused) as error:  # this mount shows what it has, and the next open tries again
-            log.warning("object %x: recording its size failed with %s", file.object, error)
-        finally:
-            file.local.mending = False
-        self._kernel.invalidate(file.object)
 
     async def _mend(self, file: OpenFile, status: os.stat_result) -> None:
         log.warning("object %x: a mount ended before it had recorded its last write; recording it", file.object)
         file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
-        file.local.mending, file.local.mended_from = True, file.known.size
-        try:
+        file.local.mended_from = file.known.size
+        with self._mending(file, "last write"):
             await self.sync_before_growing(file)
             await self._send_changes(file)
             self._kernel.grew(file.object)
-        except (StatusError, OperationRefused) as error:  # the file stays dirty, and this mount shows what it has
-            log.warning("object %x: recording its last write failed with %s", file.object, error)
+
+    @contextmanager
+    def _mending(self, file: OpenFile, what: str) -> Iterator[None]:
+        file.local.mending = True
+        try:
+            yield
+        except (StatusError, OperationRefused) as error:  # This mount shows what it has, and tries again later.
+            log.warning("object %x: recording its %s failed with %s", file.object, what, error)
         finally:
             file.local.mending = False
         self._kernel.invalidate(file.object)
@@ -173,6 +178,27 @@ class LocalContents(Contents):
         if not handle.keeps_atime:
             self._files.accessed(file.known)
         return data
+
+    async def first_data(self, file: OpenFile, start: int, end: int) -> range:
+        fd = file.local.fd
+        if fd is not None and os.fstat(fd).st_size >= end:
+            try:
+                start = min(os.lseek(fd, start, os.SEEK_DATA), end)
+                return range(start, end if start == end else min(os.lseek(fd, start, os.SEEK_HOLE), end))
+            except OSError as error:
+                if error.errno == errno.ENXIO:
+                    return range(end, end)
+        return range(start, end)
+
+    def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
+        self.write(handle, 0, b"")
+        fd, fallocate = self._descriptor(handle.file), getattr(_LIBC, "fallocate64", _LIBC.fallocate)
+        forget_appends(fd)
+        if fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
+            if (code := ctypes.get_errno()) == errno.EOPNOTSUPP:
+                raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
+            raise OSError(code, os.strerror(code))
+        return True
 
     async def prepare_write(self, file: OpenFile, size: int) -> None:
         """There is nothing to wait for."""
@@ -236,16 +262,15 @@ class LocalContents(Contents):
     # --- telling the attribute object ---------------------------------------------------------------------------------
 
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
-        asked = self._files.cache.now()
+        asked = self._files.inodes.now()
         file.local.telling = True
         if new.wrote and file.local.rewritten:  # as ext4 does: the old bytes are gone, so the new ones must not linger
             file.local.rewritten = False
             self._syncing.soon(file.object)
         setattr_ = partial(self._service.setattr, who, file.object, new, guard)
         shrinks = new.size is not None and new.size < file.known.size  # contents are cut next, which cannot be undone
-        result = await (self._files.gathering.for_good(file.object, setattr_) if shrinks else setattr_())
-        if result.status in GONE and file.handles:  # removed elsewhere: what is open here lives on
-            self._files.removed_elsewhere(file)
+        result = await (self._files.write_back.for_good(file.object, setattr_) if shrinks else setattr_())
+        if self._files.outlives(file, result.status):
             return
         if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
             log.error("object %x: another store took its contents over; what was written here is lost", file.object)

@@ -7,11 +7,12 @@ import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from hashlib import blake2b
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import trio
 
 from qunfs.base.exception_groups import main_error
+from qunfs.driver.nurseries import background
 from qunfs.locks.errors import LockLost
 from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
@@ -20,9 +21,9 @@ from qunfs.locks.surroundings import Moment
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
 from qunfs.vfs.roots import root_ctime
@@ -35,48 +36,53 @@ RETURN_S: Final = 2.0
 
 class _HasLocker(Protocol):
     @property
-    def locker(self) -> Locker: ...
+    def locker(self) -> Locker | None: ...
 
 
 T = TypeVar("T", bound=_HasLocker)
 
 
+class Seat(NamedTuple):
+    """What a locker is known by, and the nursery for its tasks."""
+
+    client: int
+    place: bytes
+    label: str
+    nursery: trio.Nursery
+
+
 class Pages(Protocol):
     """A mount implements this for the kernel's pages of replicated files."""
+
+    layer: FileLayer
 
     async def refresh(self, file: OpenFile) -> None:
         """Have the kernel forget all that it has of a file."""
 
-    async def write_back(self, file: OpenFile) -> None:
+    async def send_mapped(self, file: OpenFile) -> None:
         """Have the kernel send what programs have written to mappings."""
 
 
 class FileLocks:
     """This connects one mount's locker to its files.  The mount uses :attr:`service` for everything."""
 
-    _layer: FileLayer
-    _files: Files
-    _pages: Pages
-    _expire_names: Callable[[bytes], Awaitable[None]] | None
-
-    def __init__(self, service: MetadataService, client: int, place: bytes, label: str, nursery: trio.Nursery) -> None:
-        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
-        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label, self._has_removed)
-        self.service: Final = service.through(Fence(service.core, self.locker))
-
-    def attach(
+    def __init__(
         self,
-        layer: FileLayer,
+        service: MetadataService,
+        seat: Seat,
         files: Files,
-        pages: Pages,
+        make_pages: Callable[[MetadataService, Locker], Pages],
         expire_names: Callable[[bytes], Awaitable[None]] | None = None,
     ) -> None:
-        """Connect the files, before the first lock.
-
-        ``expire_names`` ends the caching of all names but those under a lease.
-        """
-        self._layer, self._files, self._pages, self._expire_names = layer, files, pages, expire_names
-        layer.locker = self.locker
+        """``make_pages`` builds the file layer on the locker.  ``expire_names`` ends names that are under no lease."""
+        self._files, self._expire_names = files, expire_names
+        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(seat.nursery)
+        self.locker: Final = Locker(
+            service.core, runtime, self, seat.client, seat.place, run, seat.label, self._has_removed
+        )
+        self.service: Final = service.through(Fence(service.core, self.locker))
+        self.pages = make_pages(self.service, self.locker)
+        self._layer = self.pages.layer
 
     async def unlock(self, gap: Lock) -> None:
         """Commit the file, and unlock a range whatever comes of that.  Raises LockLost if it had been lost."""
@@ -112,8 +118,8 @@ class FileLocks:
     async def refresh(self, obj: int) -> None:
         """Drop all cached names and attributes, and all outdated pages, since a lock may guard other files too."""
         if self._expire_names is not None:
-            await self._expire_names(self._files.gathering.lease())
-        for known in {obj, *self._files.cache.forget_fresh()}:
+            await self._expire_names(self._files.write_back.lease())
+        for known in {obj, *self._files.inodes.forget_fresh()}:
             self._files.kernel.invalidate(known)
         files = [file for file in self._files.all() if file.object != obj]
         others = {file.object: file for file in files if self._may_be_outdated(file)}
@@ -123,7 +129,7 @@ class FileLocks:
                     nursery.start_soon(self._refresh_changed, [others[one] for one in batch])
                 for file in files:
                     if file.object not in others and file.may_have_old_pages:
-                        nursery.start_soon(self._drop_old_pages, file)
+                        nursery.start_soon(self._refresh_other, file, False)
                 await self._refresh_locked(obj)
         except ExceptionGroup as errors:  # The log is to show the cause, and not the group.
             raise main_error(errors) from None
@@ -135,12 +141,12 @@ class FileLocks:
         with self._files.using(obj):
             await self._know(file)
             if file.replicated is not None:
-                await self._pages.refresh(file)
+                await self.pages.refresh(file)
 
     def _may_be_outdated(self, file: OpenFile) -> bool:
         """Return whether a program has a file open whose contents another mount can change."""
         is_open = file.handles > 0 and not file.removed
-        return is_open and file.replicated is not None and not self._files.gathering.lease_on(file.object)
+        return is_open and file.replicated is not None and not self._files.write_back.lease_on(file.object)
 
     async def _refresh_changed(self, files: list[OpenFile]) -> None:
         """Ask in one round trip which files have changed, and read only those anew.
@@ -153,32 +159,27 @@ class FileLocks:
         async with trio.open_nursery() as nursery:
             for file in files:
                 attributes = present.get(file.object)
-                if attributes is None or attributes.ctime != root_ctime(file):
-                    nursery.start_soon(self._refresh_other, file)
-                elif file.may_have_old_pages:
-                    nursery.start_soon(self._drop_old_pages, file)
+                has_changed = attributes is None or attributes.ctime != root_ctime(file)
+                if has_changed or file.may_have_old_pages:
+                    nursery.start_soon(self._refresh_other, file, has_changed)
 
-    async def _refresh_other(self, file: OpenFile) -> None:
-        """Follow a file's root, and drop its pages unless the contents are the same."""
-        if not file.handles or file.removed:
+    async def _refresh_other(self, file: OpenFile, has_changed: bool) -> None:
+        """Follow the root of a file that ``has_changed``, and drop its pages unless the contents are the same."""
+        if not file.handles:
             return
-        with self._files.using(file.object):
-            with contextlib.suppress(*FAILURES):  # Whoever reads the file is going to hear why.
-                await self._know(file)
-                if not file.may_have_old_pages:
-                    return
-            await self._drop_old_pages(file)
-
-    async def _drop_old_pages(self, file: OpenFile) -> None:
-        if file.handles:
-            with self._files.using(file.object), contextlib.suppress(*FAILURES):
+        with self._files.using(file.object), contextlib.suppress(*FAILURES):  # A reader is going to hear why.
+            if has_changed:
+                with contextlib.suppress(*FAILURES):
+                    await self._know(file)
+                    has_changed = False
+            if has_changed or file.may_have_old_pages:
                 rebases = file.rebases
-                await self._pages.refresh(file)
+                await self.pages.refresh(file)
                 file.note_fresh_pages(rebases)
 
     async def _know(self, file: OpenFile) -> None:
         try:
-            await self._layer.know(file, file.opener)
+            await self._layer.contents.know(file, file.opener)
         except StatusError as error:
             if error.status not in GONE:
                 raise
@@ -195,7 +196,7 @@ class FileLocks:
 
     async def _commit(self, file: OpenFile) -> None:
         if file.replicated is not None:
-            await self._pages.write_back(file)
+            await self.pages.send_mapped(file)
         async with file.lock:  # a commit under way may name the claim
             pass
         await self._layer.commit(file)
@@ -208,7 +209,7 @@ class FileLocks:
         for file in self._files.all():
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
-                    await self._pages.write_back(file)  # The fence refuses the pages of those who used the claim.
+                    await self.pages.send_mapped(file)  # The fence refuses the pages of those who used the claim.
         for file in self._guarded(obj, users):
             if file.users and file.replicated is not None:
                 with self._files.using(file.object), contextlib.suppress(*FAILURES):
@@ -216,7 +217,7 @@ class FileLocks:
                         file.fence()
                         if file.dirty and not file.removed:
                             self._files.drop_writes(file, "what was written to it under a lost lock is dropped")
-                    await self._pages.refresh(file)
+                    await self.pages.refresh(file)
 
     def _guarded(self, obj: int, users: Collection[int]) -> list[OpenFile]:
         """Return the files that the users have written or may have mapped, and then the locked file."""
@@ -230,37 +231,28 @@ def _may_have_written(file: OpenFile, users: Collection[int]) -> bool:
     return may_be_mapped or (file.dirty and file.writer.uid in users)
 
 
-def place_of(store: ContentStore) -> bytes:
-    """Return the id that all runs of a mount's locker have in common.  A copy of the folder elsewhere gets another."""
-    where = os.fsencode(f"{socket.gethostname()} {store.folder.absolute()}")
-    return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
-
-
-def locking(
-    service: MetadataService, client: int, store: ContentStore, label: str
-) -> contextlib.AbstractAsyncContextManager[FileLocks]:
-    """Run a mount's locker within the block, and give all its claims back at the end."""
-    label = f"{socket.gethostname()}:{os.getpid()} {label}"
-    return running_locker(lambda tasks: FileLocks(service, client, place_of(store), label, tasks))
+def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nursery) -> Seat:
+    """Return a seat whose place all runs of a mount have in common.  A copy of the folder elsewhere gets another."""
+    host = socket.gethostname()
+    place = blake2b(store.identity + os.fsencode(f"{host} {store.folder.absolute()}"), digest_size=PLACE_BYTES)
+    return Seat(client, place.digest(), f"{host}:{os.getpid()} {label}", nursery)
 
 
 @contextlib.asynccontextmanager
 async def running_locker(make: Callable[[trio.Nursery], T], *, keep: bool = False) -> AsyncIterator[T]:
     """Run the locker that ``make`` builds on a nursery for its tasks.  At the end it is closed with ``keep``."""
-    failure: Exception | None = None
-    async with trio.open_nursery() as nursery:
+    async with background() as nursery:
         tasks = await nursery.start(_shielded_nursery)
-        locks = make(tasks)
+        locker = None
         try:
-            yield locks
-        except Exception as error:  # callers expect it as it is, and not in a group
-            failure = error
+            made = make(tasks)
+            locker = made.locker
+            yield made
         finally:
-            with trio.move_on_after(RETURN_S, shield=True):
-                await locks.locker.close(keep=keep)
+            if locker is not None:
+                with trio.move_on_after(RETURN_S, shield=True):
+                    await locker.close(keep=keep)
             tasks.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
 
 
 async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:

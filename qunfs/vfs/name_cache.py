@@ -109,8 +109,6 @@ class NameCache:
         self._now = now
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
-        self._last_keys: dict[int, tuple[int, bytes]] = {}
-        """By object, the key in ``_bound`` that was bound to it last, while it still is."""
         self._removed: deque[tuple[int, bytes]] = deque()
         self._directories: OrderedDict[int, _Directory] = OrderedDict()
         self._updating: dict[int, int] = {}
@@ -127,8 +125,7 @@ class NameCache:
     def forget(self, directory: int, name: bytes) -> None:
         """Forget a name, and make the other names of its directory mere hints."""
         self.drop(directory)
-        if held := self._bound.pop((directory, name), None):
-            self._unbound((directory, name), held[0])
+        self._bound.pop((directory, name), None)
 
     def hint(self, directory: int, name: bytes) -> int | None:
         """The object that a name is believed to be bound to, ABSENT for none, None when nothing is known."""
@@ -138,11 +135,6 @@ class NameCache:
     def object_at(self, directory: int, name: bytes) -> int | None:
         """The object that a name is believed to be bound to; None when it is unknown or there is none."""
         return self.hint(directory, name) or None
-
-    def name_of(self, obj: int) -> bytes | None:
-        """The name that was last seen bound to an object, unless it has lost that one."""
-        key = self._last_keys.get(obj)
-        return None if key is None else key[1]
 
     # --- knowledge ----------------------------------------------------------------------------------------------------
 
@@ -308,22 +300,13 @@ class NameCache:
         before = self.hint(directory, name)
         bound[key] = (obj, epoch)
         bound.move_to_end(key)
-        if before:
-            self._unbound(key, before)
-        if obj != ABSENT:
-            self._last_keys[obj] = key
-        elif before:
+        if before and obj == ABSENT:
             self._removed.append(key)
             if len(self._removed) > REMOVED_MAX and self.hint(*(oldest := self._removed.popleft())) == ABSENT:
                 del bound[oldest]
         if len(bound) > self._capacity:
             loser, (lost, its_epoch) = bound.popitem(last=False)
-            self._unbound(loser, lost)
             known = self._directories.get(loser[0])
             if lost != ABSENT and known is not None and known.epoch == its_epoch:
                 known.whole = False
                 known.losses += 1
-
-    def _unbound(self, key: tuple[int, bytes], obj: int) -> None:
-        if self._last_keys.get(obj) == key:
-            del self._last_keys[obj]

@@ -27,8 +27,8 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
-from qunfs.vfs.contents import end_of, shorten, unmark
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.folder import end_of, shorten, unmark
 
 SUPERUSER: Final = Credentials(0, 0)
 
@@ -209,13 +209,13 @@ class OpenFile:
             self.local.close()
         return not self.users
 
-    def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None) -> None:
+    def add_handle(self, handle: "Handle", refusal: nfsstat3 | None = None, opener: Credentials | None = None) -> None:
         """One of its users has become a handle.  With a ``refusal`` that is of no use until the file is truncated."""
         if not self.handles:
             self.note_fresh_pages(self.rebases)
         self.handles += 1
         self.streams += handle.streams
-        self.opener = handle.credentials
+        self.opener = opener or handle.credentials
         self.can_be_mapped |= handle.can_map
         if refusal is not None:
             self.refusals[handle] = refusal
@@ -381,6 +381,8 @@ class Handle:
     """The count of losses (write_errors.py) at its open or its last failed fsync.  Later ones are new to it."""
     told: int = field(default=0, kw_only=True)
     """The count of losses when a close or fsync of it last failed."""
+    rebases: int = field(default=0, kw_only=True)
+    """How often others had changed the file when it was opened."""
 
     @property
     def streams(self) -> bool:

@@ -2,28 +2,30 @@
 
 import contextlib
 import logging
-from collections.abc import Callable
+import math
+import os
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
 from qunfs.blocks.draft import Draft
+from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.read_ahead import ReadAhead
 from qunfs.blocks.renewing import renew
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.vault import Gauge, Vault
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3
-from qunfs.objects.codes import REPLICATED
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.commits import Contents
-from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.errors import FAILURES, GONE, StatusError
+from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.local import name_contents
-from qunfs.vfs.loss_notes import LossNotes
 from qunfs.vfs.open_file import Handle, OpenFile
-from qunfs.vfs.replication import Replication, Space
+from qunfs.vfs.replication import Replication
 from qunfs.vfs.roots import Roots, is_behind, is_replicated, root_ctime
+from qunfs.vfs.write_errors import LossNotes
 
 log = logging.getLogger(__name__)
 
@@ -40,6 +42,53 @@ WRITE_BACK_S: Final = 10.0
 _RENEWALS: Final = 3
 """How often within the grace the blocks of a removed file are stored again."""
 
+_PAGE_BYTES: Final = 4096
+"""A block takes at least so much."""
+_SHARE: Final = 2
+"""Drafts may hold this part of the space: other mounts hold some too, and liars may claim more than they have."""
+
+
+class Space:
+    """This fails a write for which the block servers have no space, since many programs never hear what close(2) says.
+
+    Its estimates of the drafts only make it commit early; they fail no write.
+    """
+
+    def __init__(self, gauge: Gauge, files: Files, commit: Callable[[OpenFile], Awaitable[None]]) -> None:
+        self._gauge, self._files, self._commit = gauge, files, commit
+        self._has_asked = False
+        self._weight = 0
+        """All drafts weigh at most this.  It is counted anew when it seems too much."""
+
+    async def require(self, file: OpenFile, size: int) -> None:
+        """Raise OSError unless a write fits, or what a commit of the file raises.  The file's lock is not held."""
+        if not self._has_asked and math.isinf(self._gauge.space()):
+            await self._gauge.ask_for_space()
+        self._has_asked = True
+        weight, share = size + 2 * BLOCK_BYTES, self._gauge.space() / _SHARE  # it may touch a block at either end
+        if self._weight + weight > share:
+            self._weight = sum(other.draft.weight for other in self._files.all() if other.draft is not None)
+        if self._weight + weight > share:
+            await self._commit_all(file, within_appends=False)
+            if not self._fits(size):
+                await self._commit_all(file, within_appends=True)
+                await self._gauge.ask_for_space()
+            if not self._fits(size):
+                raise self._gauge.lack_of_space()
+        self._weight += weight
+
+    async def _commit_all(self, file: OpenFile, *, within_appends: bool) -> None:
+        """Only a commit shows what drafts take: zeros and blocks that are there already take nothing."""
+        for other in self._files.all():
+            state = other.replicated
+            if state is not None and state.draft.held and within_appends == (state.halved is not None):
+                with contextlib.suppress(*(() if other is file else (StatusError, OSError))):  # its writer will hear
+                    await self._commit(other)
+
+    def _fits(self, size: int) -> bool:
+        held = sum(other.draft.held for other in self._files.all() if other.draft is not None)
+        return held + max(size, _PAGE_BYTES) <= self._gauge.space()
+
 
 class ReplicatedContents(Contents):
     """These contents are in blocks.  Files that are still in the folder are passed on to ``local``."""
@@ -55,22 +104,23 @@ class ReplicatedContents(Contents):
         is_locking: Callable[[int, int], bool] = lambda _uid, _obj: False,
     ) -> None:
         """``is_locking`` tells whether a lock may guard a user's commit of a file, which then is not queued."""
-        self._is_locking = is_locking
-        if files.gathering.outbox is not None:
-            replication.vault.unstored = files.gathering.outbox.find
         super().__init__(store, files, notes)
-        self._local = local
-        files.stores.add(REPLICATED)
-        self._unsaved = replication.unsaved
-        if self._unsaved is not None:
-            files.on_gone.append(self._unsaved.drop)
+        self._local, self._is_locking = local, is_locking
+        self._room, self._unsaved = replication.room, replication.unsaved
         self._roots = Roots(service, store, files, replication.vault, replication.nursery)
         self._ahead = ReadAhead(replication.nursery)
         self._space = None if replication.gauge is None else Space(replication.gauge, files, self._spill)
         self._held = 0
         """The drafts hold at most this.  It is counted anew when it seems too much."""
-        replication.nursery.start_soon(self._write_back)
+        replication.nursery.start_soon(self._commit_regularly)
         replication.nursery.start_soon(self._keep_removed, replication)
+
+    def statvfs(self) -> os.statvfs_result:
+        local, room = self._store.statvfs(), self._room()
+        if room is None:
+            return local
+        total, free = (size // local.f_frsize for size in room)
+        return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
 
     # --- opening ------------------------------------------------------------------------------------------------------
 
@@ -82,11 +132,26 @@ class ReplicatedContents(Contents):
             if not file.removed:  # by this mount, meanwhile
                 raise
 
-    async def _catch_up(self, handle: Handle) -> None:
+    async def know(self, file: OpenFile, who: Credentials) -> None:
+        await self.fetch(file, who)  # A root is never cached.
+
+    def may_be_outdated(self, file: OpenFile) -> bool:
+        return is_replicated(file) and (root_ctime(file) != file.known.ctime or not self._files.cached(file.object))
+
+    async def refresh(self, file: OpenFile, who: Credentials) -> None:
         try:
-            await self.fetch(handle.file, handle.credentials)
+            if is_replicated(file):
+                await self.fetch(file, who)
         except StatusError as error:
-            self._raise_unless_removed(handle.file, error)
+            if not self._files.outlives(file, error.status):
+                raise
+
+    async def catch_up(self, file: OpenFile) -> None:
+        if await is_behind(file, self._files):
+            with contextlib.suppress(StatusError):
+                await self.fetch(file, file.opener)
+        if file.draft is not None and file.draft.has_appends:
+            await self.commit_for_another(file)
 
     async def load(self, file: OpenFile) -> None:
         if not is_replicated(file):
@@ -105,7 +170,7 @@ class ReplicatedContents(Contents):
     async def read(self, handle: Handle, offset: int, size: int) -> bytes:
         file = handle.file
         if is_replicated(file) and await is_behind(file, self._files):
-            await self._catch_up(handle)
+            await self.refresh(file, handle.credentials)
         if not is_replicated(file):
             return await self._local.read(handle, offset, size)
         if root_ctime(file) is None:
@@ -114,7 +179,7 @@ class ReplicatedContents(Contents):
         if draft.appended_from is not None and offset + size > draft.appended_from:
             await self.commit(file)  # if they moved, a follower would miss bytes and repeat others
             if await is_behind(file, self._files):  # they were queued: their writer has gone after a failed close
-                await self._catch_up(handle)
+                await self.refresh(file, handle.credentials)
         self._ahead.reading(file.object, draft, offset, size)
         try:
             data = await self._read(handle, draft, offset, size)
@@ -133,6 +198,17 @@ class ReplicatedContents(Contents):
             if not await self._roots.has_moved_on(handle.file, handle.credentials, base, error):
                 raise
         return await draft.read(offset, size)
+
+    async def first_data(self, file: OpenFile, start: int, end: int) -> range:
+        if not is_replicated(file):
+            return await self._local.first_data(file, start, end)
+        if file.draft is None or root_ctime(file) is None or not (file.removed or root_ctime(file) == file.known.ctime):
+            return range(start, end)  # stat(2) may have shown a newer size, also while the root was being fetched.
+        blocks = await file.draft.first_data(range(start // BLOCK_BYTES, -(-end // BLOCK_BYTES)))
+        return range(min(max(start, blocks.start * BLOCK_BYTES), end), min(blocks.stop * BLOCK_BYTES, end))
+
+    def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
+        return not is_replicated(handle.file) and self._local.allocate(handle, mode, offset, length)
 
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
         file = handle.file
@@ -189,7 +265,7 @@ class ReplicatedContents(Contents):
             async with file.lock:
                 await _store_removed(file, file.draft, file.size)
 
-    async def _write_back(self) -> None:
+    async def _commit_regularly(self) -> None:
         while True:
             await trio.sleep(WRITE_BACK_S)
             for file in self._files.all():
@@ -217,10 +293,7 @@ class ReplicatedContents(Contents):
 
     async def _renew_if_removed(self, file: OpenFile, vault: Vault) -> None:
         with self._files.using(file.object):
-            try:
-                await self.fetch(file, file.opener)
-            except StatusError as error:
-                self._raise_unless_removed(file, error)
+            await self.refresh(file, file.opener)
         if file.removed and file.draft is not None:
             await renew(vault, file.draft.base.root)
 
@@ -247,21 +320,16 @@ class ReplicatedContents(Contents):
             await self._local.send(file, new, who, guard)
             return
         if file.draft is not None:
-            await self._files.gathering.wait_for_room(file.object, file.draft.held)
+            await self._files.write_back.wait_for_room(file.object, file.draft.held)
         try:
             may_queue = guard is None and not self._is_locking(who.uid, file.object)
             if not (may_queue and await self._roots.queue(file, new, who)):
                 await self._roots.commit(file, new, who, guard)
         except StatusError as error:
-            self._raise_unless_removed(file, error)
+            if not self._files.outlives(file, error.status):
+                raise
         if self._unsaved is not None:
             self._unsaved.drop(file.object)
-
-    def _raise_unless_removed(self, file: OpenFile, error: StatusError) -> None:
-        """What is open here lives on when it is removed elsewhere."""
-        if error.status not in GONE or not file.handles:
-            raise error
-        self._files.removed_elsewhere(file)
 
     async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
         """Commit at once.  Truncating to zero makes any file a replicated one."""

@@ -17,12 +17,12 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.loss_notes import Unsaved
 from qunfs.vfs.replication import Replication
+from qunfs.vfs.write_errors import Unsaved
 from tests.fuse.namespace import new_core
 
 SEAL = Seal(bytes(range(32)))
@@ -70,10 +70,10 @@ class Mount:
     def __init__(self, core, store, replication, has_kernel=True):
         self.core, self.store = core, store
         self.service = MetadataService(core, 6, random.Random(core.client).getrandbits)
-        cache = AttributeCache(1.0)
-        self.kernel = KernelCaches(lambda obj: None, shared=replication is not None) if has_kernel else None
-        self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel)
-        self.io = FileLayer(self.service, store, self.files, replication)
+        cache = Inodes(1.0)
+        self.kernel = KernelCaches(lambda obj: None, cache, shared=replication is not None) if has_kernel else None
+        self.files = Files(store, cache, now_ns=lambda: core.state.now, kernel=self.kernel, replication=replication)
+        self.io = FileLayer(self.service, store, self.files)
 
     async def create(self, name=b"f", mode=0o666):
         new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)

@@ -240,7 +240,7 @@ async def test_mounts_that_append_in_a_loop_do_not_starve_a_slow_one(autojump_cl
         while True:
             await one.put(obj, b".", flags=APPEND)
 
-    blocks.put, slow.files.cache.now = timed, trio.current_time
+    blocks.put, slow.files.inodes.now = timed, trio.current_time
     for _ in range(loops):
         nursery.start_soon(loop, mount())
     await slow.put(obj, data, flags=APPEND)

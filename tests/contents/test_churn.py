@@ -94,16 +94,18 @@ async def test_no_table_has_a_removed_file(mount, replicated, is_open):
     one.kernel.grew(obj)
     parts = (
         one.files,
-        one.files.cache,
+        one.files.inodes,
         one.kernel,
         one.io,
-        getattr(one.io._contents, "_roots", one.io),
+        getattr(one.io.contents, "_roots", one.io),
     )
 
     def tables():
         return {name for part in parts for name, it in vars(part).items() if isinstance(it, dict | set) and obj in it}
 
-    assert tables() >= {"_known", "longer"} | ({"_sizes", "_paged"} if replicated else set())
+    inode = one.files.inodes.get(obj)
+    assert "_table" in tables()
+    assert all([inode.known, inode.is_longer, *([inode.size, inode.paged] if replicated else [])])
     handle = await one.open(obj) if is_open else None
     one.files.removed(obj, (await one.service.remove(SUPERUSER, ROOT, b"f")).obj_attributes)
     if handle:

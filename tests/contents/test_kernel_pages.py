@@ -9,13 +9,13 @@ import pyfuse3
 import pytest
 import trio.testing
 
-from qunfs.fuse_client import append_calls
-from qunfs.fuse_client.append_calls import FULL_BYTES
+from qunfs.fuse_client import purposes
 from qunfs.fuse_client.binding.attributes import entry_attributes
+from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
-from qunfs.fuse_client.binding.requests import Write
 from qunfs.fuse_client.page_cache import KernelPages
 from qunfs.fuse_client.page_cache import reader_of as thread_of
+from qunfs.fuse_client.purposes import FULL_BYTES
 from qunfs.vfs import commits, replicated
 from tests.contents.conftest import ALICE
 
@@ -89,7 +89,7 @@ async def shortened_under(mount, one, thread=7):
     handle = await one.open(obj)
     one.kernel.answered(obj, 3, one.files.find)
     await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
-    await one.io.know(handle.file, ALICE)
+    await one.io.contents.know(handle.file, ALICE)
     await pages.refresh(handle.file)
     pages.goes_on(handle.file, thread)
     return handle, pages
@@ -109,12 +109,12 @@ async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mou
     told.clear()
     news = had.generation
     assert not await answer_getattr(one, pages, file, 7)
-    await pages.write_back(file)
+    await pages.send_mapped(file)
     await pages.refresh(file)
     one.kernel.invalidate(file.object)
     assert (told, had.generation) == ([], news)
     await pages.read(handle, 0, 1, 7)
-    await pages.write_back(file)
+    await pages.send_mapped(file)
     assert told == [drop_pages(file.object)]
     assert await pages.read(handle, 0, 4096, 7) == b"x"
     assert await answer_getattr(one, pages, file, 7)
@@ -126,7 +126,7 @@ async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(
     handle, pages = await shortened_under(mount, one, caller)
     await answer_getattr(one, pages, handle.file, caller)
     await pages.read(await one.open(handle.file.object), 0, 1)
-    await pages.write_back(handle.file)
+    await pages.send_mapped(handle.file)
     with pytest.raises(pyfuse3.FUSEError):
         await pages.read(handle, 0, 4096, caller)
     assert await pages.read(handle, 0, 4096, caller) == b"x"
@@ -158,9 +158,9 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
 def thread(monkeypatch):
     """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
     seen = SimpleNamespace(count=b"1", call=b"146 0x3")
-    monkeypatch.setattr(append_calls, "_writes_of", lambda _: seen.count)
-    monkeypatch.setattr(append_calls, "call_of", lambda _: seen.call)
-    monkeypatch.setattr(append_calls, "_appends", lambda _, descriptor: descriptor == 3)
+    monkeypatch.setattr(purposes, "_writes_of", lambda _: seen.count)
+    monkeypatch.setattr(purposes, "call_of", lambda _: seen.call)
+    monkeypatch.setattr(purposes, "_appends", lambda _, descriptor: descriptor == 3)
     return seen
 
 
@@ -218,7 +218,7 @@ async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(auto
 async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
     """A mount that is not root's may see no system calls."""
     one, thread.call = mount(), b""
-    monkeypatch.setattr(append_calls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
+    monkeypatch.setattr(purposes, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
     log, append = await appender_of(one)
     for _ in range(2):
         assert await append(bytes(300)) == 300
@@ -250,7 +250,7 @@ async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_see
     one, thread.call, thread.count = mount(), call, b"1" if call else b""
     log, append = await appender_of(one)
     await append(bytes(FULL_BYTES))
-    await one.io._contents.commit(log.file, whole=False)
+    await one.io.contents.commit(log.file, whole=False)
     with pytest.raises(BlockingIOError):
         await append(b"rest")
 
@@ -262,7 +262,7 @@ async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mo
 
     async def append(log):
         assert await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True) == FULL_BYTES
-        await one.io._contents.commit(log.file, whole=False)
+        await one.io.contents.commit(log.file, whole=False)
 
     await append(logs[0])
     await append(logs[1])
@@ -275,7 +275,7 @@ async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mo
 @pytest.mark.parametrize("is_seen", [False, True])
 async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
     one, thread.count = mount(), b"1" * is_seen
-    monkeypatch.setattr(append_calls, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
+    monkeypatch.setattr(purposes, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
     _, append = await appender_of(one)
     counts = [await append(bytes(FULL_BYTES)) for _ in range(4)]
     assert [count == FULL_BYTES for count in counts] == [True, True, is_seen, True]
@@ -286,7 +286,7 @@ async def test_with_o_direct_the_kernels_second_try_is_refused_too(
     autojump_clock, mount, monkeypatch, thread, ended_by
 ):
     one, thread.count = mount(), b""
-    monkeypatch.setattr(append_calls, "UNSEEN_BYTES_MAX", FULL_BYTES)
+    monkeypatch.setattr(purposes, "UNSEEN_BYTES_MAX", FULL_BYTES)
     obj, _, pages = await reader_of(one)
     log = await one.open(obj, os.O_RDWR | os.O_APPEND)
 
@@ -297,7 +297,7 @@ async def test_with_o_direct_the_kernels_second_try_is_refused_too(
     if ended_by == "a short count":
         assert await append() < FULL_BYTES
     else:
-        await one.io._contents.commit(log.file, whole=False)
+        await one.io.contents.commit(log.file, whole=False)
         with pytest.raises(BlockingIOError):
             await append()
     with pytest.raises(BlockingIOError):

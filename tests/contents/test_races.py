@@ -63,7 +63,7 @@ async def test_local_writes_that_a_takeover_has_lost_do_not_show_in_the_size(mou
     await one.write(await one.open(obj), 0, b"lost")
     await other.put(obj, b"shared", flags=ANEW)
     seen = (await one.service.getattr(SUPERUSER, obj)).obj_attributes
-    one.files.learn(seen, one.files.cache.now())
+    one.files.learn(seen, one.files.inodes.now())
     assert one.files.seen_here(seen).size == len(b"shared")
     one.files.removed(obj, seen)
     assert one.files.seen_here(seen).size == len(b"shared")

@@ -19,9 +19,9 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs import outbox, pauses
+from qunfs.vfs import pauses, write_back
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.write_back import WriteBack
 from tests.contents.conftest import SEAL, Blocks
 from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
 from tests.delegation.stage import Actor, Stage
@@ -45,7 +45,7 @@ def blocks() -> Blocks:
 @pytest.fixture
 def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
     """Runs an outbox for a moment."""
-    monkeypatch.setattr(outbox, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
+    monkeypatch.setattr(write_back, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
 
     boxes = {}
 
@@ -56,7 +56,7 @@ def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
             return actor.end(ticket).result
 
         client = SimpleNamespace(holder=actor.client, wake=actor.go_on, ahead=ahead)
-        box = boxes.setdefault(actor, outbox.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, lambda: DAY_S))
+        box = boxes.setdefault(actor, write_back.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, lambda: DAY_S))
         await box.run(trio.move_on_after(0.1), 0)
 
     return run
@@ -297,11 +297,11 @@ async def test_an_append_that_keeps_losing_asks_for_a_pause_and_ends(stage, hold
 
 async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks, store) -> None:
     sent = trio.Event()
-    gathering = Gathering(SimpleNamespace(holder=holder.client, flush=lambda _: sent.wait()))
+    queue = WriteBack(SimpleNamespace(holder=holder.client, flush=lambda _: sent.wait()))
 
     async def sync() -> None:
         with pytest.raises(StatusError):
-            await gathering.sync()
+            await queue.sync()
 
     blocks.is_full = True
     gather(holder, NEW, b"bad")
@@ -312,7 +312,7 @@ async def test_every_fsync_that_waits_for_a_refused_commit_fails(holder, blocks,
         await store(holder)
         holder.flush()
         sent.set()
-    await gathering.sync()
+    await queue.sync()
 
 
 @pytest.mark.parametrize("bound", ["entries", "bytes"])
@@ -323,14 +323,14 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
         holder.end(ticket)
 
     client, backlog = SimpleNamespace(holder=holder.client, flush=flush), holder.client.backlog
-    box = outbox.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, float)
-    gathering, size = Gathering(client, Mode.ASYNC, box), (256 << 10) - 1 if bound == "bytes" else 0
-    gathering.lease_on = lambda _: holder.lease
+    box = write_back.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, float)
+    queue, size = WriteBack(client, Mode.ASYNC, box), (256 << 10) - 1 if bound == "bytes" else 0
+    queue.lease_on = lambda _: holder.lease
     gather(holder, NEW, b"one")
     for number in range(511 if bound == "entries" else 99):
         assert holder.knows(chmod((FILE, DIR)[number % 2], 0o700 + number % 64))
     assert box.is_crowded(size)
-    await gathering.wait_for_room(NEW, size)
+    await queue.wait_for_room(NEW, size)
     assert box.has_room(size)
     assert not holder.client.is_full()
     assert len(backlog.entries) > 50
@@ -366,7 +366,7 @@ def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None
 
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = Vault(blocks, SEAL)
-    vault.unstored = outbox.Outbox(SimpleNamespace(holder=holder.client), vault, float, float).find
+    vault.unstored = write_back.Outbox(SimpleNamespace(holder=holder.client), vault, float, float).find
     stored, queued = Batch(vault), Batch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
@@ -377,8 +377,9 @@ async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder,
 
 
 @pytest.mark.parametrize(
-    ("size", "space", "fits"), [(9, 1e9, True), (outbox.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)]
+    ("size", "space", "fits"),
+    [(9, 1e9, True), (write_back.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)],
 )
 def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
-    box = outbox.Outbox(SimpleNamespace(holder=holder.client), Vault(blocks, SEAL), lambda: space, float)
+    box = write_back.Outbox(SimpleNamespace(holder=holder.client), Vault(blocks, SEAL), lambda: space, float)
     assert box.has_room(size) is fits

@@ -12,7 +12,7 @@ import sys
 import pyfuse3
 
 from qunfs.fuse_client import mount
-from qunfs.fuse_client.binding.requests import Conflict
+from qunfs.fuse_client.binding.handlers import Conflict
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.locks.ranges import END
 from tests.fuse.served import main

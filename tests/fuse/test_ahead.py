@@ -25,7 +25,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 

@@ -16,7 +16,7 @@ from qunfs.cluster import Cluster, changing
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import belonging, journal
 from qunfs.vfs.belonging import open_folder
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.power_cuts import PowerCuts
 
 STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"

@@ -11,8 +11,8 @@ import trio.testing
 from qunfs.delegation.holder import Mode
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
-from qunfs.vfs.contents import ContentStore
-from qunfs.vfs.gathering import Gathering
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.write_back import WriteBack
 from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage
 from tests.fuse.samples import FIELDS
@@ -42,7 +42,7 @@ async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
     stage, store = Stage(), ContentStore(tmp_path)
     client = StagedClient(stage.holder())
     service = MetadataService(client, SERVERS, random.getrandbits)
-    handlers = QunfsOperations(service, store, gathering=Gathering(client, Mode.WRITE_THROUGH))
+    handlers = QunfsOperations(service, store, gathering=WriteBack(client, Mode.WRITE_THROUGH))
     first, entry = await handlers.create(DIR, b"f", 0o644, os.O_WRONLY, USER)
     obj, wanted = entry.st_ino, pyfuse3.EntryAttributes()
     wanted.st_mode = 0o600

@@ -7,9 +7,10 @@ import sys
 import threading
 from types import SimpleNamespace
 
+from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import to_kernel
-from qunfs.fuse_client.binding.requests import Write
 from qunfs.fuse_client.page_cache import KernelCaches, KernelPages
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.open_file import OpenFile
 
 ROUNDS = 150
@@ -94,14 +95,14 @@ async def test_pages_that_come_back_while_they_are_dropped_get_the_write(monkeyp
         return len(data)
 
     def request(of, offset, data, mapped):
-        return pages.write_local(SimpleNamespace(file=of), Write(1, 0, 0, 0, offset, data, 0, mapped), True)
+        return pages.write(SimpleNamespace(file=of), Write(1, 0, 0, 0, offset, data, 0, mapped), True)
 
     async def drop(*_notifications):
         for page in [(file, 0), (file, 4), (file, 8), (other, 0)]:
             await request(*page, b"....", True)
 
     monkeypatch.setattr(to_kernel, "send", drop)
-    pages = KernelPages(KernelCaches(lambda _: None), None, SimpleNamespace(write=write))
+    pages = KernelPages(KernelCaches(lambda _: None, Inodes(1.0)), None, SimpleNamespace(write=write))
     assert await request(file, 3, b"abc", False) == 3
     await request(file, 0, b"....", True)
     assert came == [b"abc", b"...a", b"bc..", b"....", b"....", b"...."]

@@ -105,7 +105,7 @@ async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
         return SimpleNamespace(obj_attributes=now)
 
     callers = Callers(
-        SimpleNamespace(getattr=getattr_), SimpleNamespace(cache=SimpleNamespace(now=float)), CredentialCache()
+        SimpleNamespace(getattr=getattr_), SimpleNamespace(inodes=SimpleNamespace(now=float)), CredentialCache()
     )
     entry_attributes(now._replace(uid=USER), 1.0)
     entry_attributes(now, 1.0)
@@ -149,7 +149,7 @@ def tell():
         async def getattr_(who, obj):
             return SimpleNamespace(obj_attributes=now)
 
-        files = SimpleNamespace(cache=SimpleNamespace(now=float))
+        files = SimpleNamespace(inodes=SimpleNamespace(now=float))
         callers = Callers(SimpleNamespace(getattr=getattr_), files, CredentialCache())
         return lambda *needs: callers._reconsider(0, WHO, needs)
 
@@ -191,14 +191,11 @@ async def test_a_former_owner_is_remembered_while_the_kernel_keeps_the_file(tell
         if not is_kept:
             raise FileNotFoundError
 
-    async def forget(inodes):
-        del in_kernel.of[FILE]
-
     monkeypatch.setattr(pyfuse3, "invalidate_inode", invalidate_inode)
-    handlers = SimpleNamespace(forget=forget)
-    Handlers.follow_forgets(handlers)
+    forgotten = []
     tell(0o644, USER, USER)
-    await handlers.forget([(FILE, 1)])
+    await Handlers.forget(SimpleNamespace(on_forget=forgotten.append), [(FILE, 1)])
+    assert forgotten == ([] if is_kept else [FILE])
     assert await tell(0o644, 0, 0)(Need(FILE, 0, True, Capability.FOWNER)) == (WHO, not is_kept)
 
 

@@ -172,15 +172,3 @@ def test_without_a_time_out_there_are_only_hints():
     names.changed(D, wcc(1, 2), {b"b": 11}, 100.0)
     assert bound(names, b"a") is None
     assert (names.hint(D, b"a"), names.hint(D, b"b")) == (10, 11)
-
-
-def test_the_name_of_an_object_is_its_last_and_goes_with_the_binding():
-    names = NameCache(capacity=2)
-    names.learn(D, b"a", 10)
-    names.learn(D, b"b", 10)
-    names.learn(D, b"a", ABSENT)
-    assert names.name_of(10) == b"b"
-    names.learn(D, b"c", 11)
-    assert (names.name_of(10), names.name_of(11)) == (None, b"c")
-    names.forget(D, b"c")
-    assert names.name_of(11) is None

@@ -19,9 +19,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.attribute_cache import RELATIME_NS, AttributeCache, relatime_due
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import RELATIME_NS, Inodes, relatime_due
 from qunfs.vfs.name_cache import ABSENT, NameCache
 from tests.fuse.namespace import SERVERS, new_core
 
@@ -58,7 +58,7 @@ async def test_a_handler_raises_nothing_but_errno(raised, number, caplog):
 async def test_nor_does_a_short_cut(tmp_path, monkeypatch, request_, arguments):
     with closing(ContentStore(tmp_path)) as store:
         operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
-        monkeypatch.setattr(AttributeCache, "fresh", None)
+        monkeypatch.setattr(Inodes, "fresh", None)
         monkeypatch.setattr(NameCache, "hint", None)
         with pytest.raises(pyfuse3.FUSEError) as caught:
             await getattr(operations, request_)(*arguments, SimpleNamespace(uid=0, gid=0, pid=0))
@@ -82,7 +82,7 @@ def test_every_status_has_an_errno():
 
 def test_attributes_are_believed_for_their_time():
     clock = [100.0]
-    cache = AttributeCache(1.0, lambda: clock[0], capacity=2)
+    cache = Inodes(1.0, lambda: clock[0], capacity=2)
     cache.learn(FILE, 100.0)
     assert cache.fresh(77) == (FILE, 100.0)
     clock[0] = 100.75
@@ -105,7 +105,7 @@ def test_attributes_are_believed_for_their_time():
 
 
 def test_without_a_time_out_nothing_is_believed():
-    cache = AttributeCache(0.0, lambda: 5.0)
+    cache = Inodes(0.0, lambda: 5.0)
     cache.learn(FILE, 5.0)
     assert cache.fresh(77) is None
 

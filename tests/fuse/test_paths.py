@@ -11,18 +11,16 @@ import pytest
 import trio
 
 from qunfs.fuse_client.dentries import SLACK_S, Dentries
-from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.paths import Paths
-from qunfs.fuse_client.purposes import Purpose
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, ftype3, sattr3
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
 from tests.fuse.namespace import SERVERS, new_core
 
@@ -42,8 +40,8 @@ def store(tmp_path):
         yield made
 
 
-def checking(service, store):
-    files = Files(store, AttributeCache(1.0, trio.current_time), NameCache())
+def checking(service, store, capacity=100):
+    files = Files(store, Inodes(1.0, trio.current_time, capacity), NameCache())
     dentries = Dentries(files, 1.0)
     return dentries, Paths(service, files, dentries, checks=True)
 
@@ -80,11 +78,8 @@ async def test_an_answer_renews_the_belief_until_the_kernel_has_dropped_the_name
     assert not paths.doubts(THREAD, directory)
 
 
-async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(
-    autojump_clock, service, store, monkeypatch
-):
-    monkeypatch.setattr("qunfs.fuse_client.dentries.OBJECTS_MAX", 2)
-    dentries, paths = checking(service, store)
+async def test_a_name_is_not_forgotten_for_lack_of_room_while_it_may_be_used(autojump_clock, service, store):
+    dentries, paths = checking(service, store, capacity=3)  # The root has an inode too.
     for obj in (2001, 2002, 2003):
         give(dentries, b"%d" % obj, obj)
     assert [dentry.name for dentry in paths.doubts_to_open(THREAD, 2001)] == [b"2001"]
@@ -135,10 +130,11 @@ async def test_no_thread_that_cannot_be_told_from_others_goes_by_a_wrong_name(
 
 
 @pytest.mark.parametrize("thread", [0, THREAD])
-def test_nor_does_it_take_the_lookup_of_another_for_its_own(thread):
-    last = LastLookup(lambda: 1.0)
-    last.record(7, thread, 1.0, Purpose.UNKNOWN)
-    assert last.was_just_now(7, thread) == bool(last.of_open(7, thread, writes=False)) == bool(thread)
+async def test_nor_does_it_take_the_lookup_of_another_for_its_own(thread, service, store):
+    obj = (await service.create(WHO, ROOT, b"f", createmode3.GUARDED)).obj
+    operations = QunfsOperations(service, store)
+    await operations.lookup(ROOT, b"f", SimpleNamespace(uid=0, gid=0, pid=thread))
+    assert operations._dentries.of(obj)[-1].opener == ((thread, False) if thread else None)
 
 
 async def test_a_second_attempt_goes_by_what_it_has_looked_up(autojump_clock, service, store):

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import NameCache
 from tests.nfs.conftest import ROOT_USER, house_on
@@ -18,11 +18,11 @@ from tests.support.local_qu import START_NS, LocalQu
 async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):
     house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
     true = await house.stat(await house.make(ROOT, b"file"))
-    cache, gathering = AttributeCache(3600), SimpleNamespace(refused=0, spared=(), tell_lost_writes=lambda *_: None)
+    cache, write_back = Inodes(3600), SimpleNamespace(refused=0, spared=(), tell_lost_writes=lambda *_: None)
     with closing(ContentStore(tmp_path)) as contents:
-        files = Files(contents, cache, NameCache(lifetime_s=3600, now=cache.now), gathering=gathering)
+        files = Files(contents, cache, NameCache(lifetime_s=3600, now=cache.now), write_back=write_back)
         files.learn(true._replace(mode=0o777, ctime=true.ctime + 1), cache.now())
-        gathering.refused, gathering.spared = 1, {true.fileid}
+        write_back.refused, write_back.spared = 1, {true.fileid}
         with files.using(true.fileid) as file:
-            await FileLayer(house.service, contents, files).know(file, ROOT_USER)
+            await FileLayer(house.service, contents, files).contents.know(file, ROOT_USER)
             assert file.known == true

@@ -15,7 +15,7 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from tests.fuse.namespace import SERVERS, new_core
 
 
@@ -66,7 +66,6 @@ async def test_dots_do_not_lead_out(tmp_path):
     below = (await service.mkdir(who, top, b"below")).obj
     with closing(ContentStore(tmp_path)) as store:
         operations = QunfsOperations(service, store, top=top)
-        operations.confine(top)
         for inode in (top, below):
             entry = await operations.lookup(inode, b"..", context)
             assert (entry.st_ino, entry.st_ctime_ns) == (ROOT, (await operations.getattr(top, context)).st_ctime_ns)

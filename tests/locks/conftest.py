@@ -14,11 +14,11 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.files import Files
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.locking import FileLocks, Seat
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import ALICE, SEAL, SUPERUSER, Blocks
 from tests.fuse.namespace import new_core
@@ -57,9 +57,12 @@ class Link:
 
 
 class NoPages:
+    def __init__(self, layer=None):
+        self.layer = layer
+
     async def refresh(self, file): ...
 
-    async def write_back(self, file): ...
+    async def send_mapped(self, file): ...
 
 
 class Site:
@@ -68,12 +71,11 @@ class Site:
     def __init__(self, core, store, blocks, nursery, place):
         self.core, self.link = core, Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
-        self.locks = FileLocks(service, core.client, place, f"site {core.client}", nursery)
-        self.locker, self.service = self.locks.locker, self.locks.service
-        self.files = Files(store, AttributeCache(1.0, trio.current_time))
         replication = Replication(Vault(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
-        self.layer = FileLayer(self.service, store, self.files, replication)
-        self.locks.attach(self.layer, self.files, NoPages())
+        self.files = files = Files(store, Inodes(1.0, trio.current_time), replication=replication)
+        seat = Seat(core.client, place, f"site {core.client}", nursery)
+        self.locks = FileLocks(service, seat, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker)))
+        self.locker, self.service, self.layer = self.locks.locker, self.locks.service, self.locks.pages.layer
 
     async def create(self, name=b"f", mode=0o666):
         new = sattr3(mode=mode, uid=ALICE.uid, gid=ALICE.gid)

@@ -15,7 +15,7 @@ class Dropped(list):
 
     def __init__(self, site):
         super().__init__()
-        site.locks.attach(site.layer, site.files, self)
+        site.locks.pages = self
 
     async def refresh(self, file):
         self.append(file.object)
@@ -83,7 +83,7 @@ async def test_a_lock_drops_old_pages_once_although_the_new_root_is_known_alread
     if how == "commit":
         await write(b, file.object, b"n")
     else:
-        await b.layer.know(file, ALICE)
+        await b.layer.contents.know(file, ALICE)
         b.files.removed_elsewhere(file)
     for name in (b"f", b"g"):
         assert await b.take(lock(await a.create(name)))

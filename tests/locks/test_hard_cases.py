@@ -309,12 +309,12 @@ class Mapping:
 
     def __init__(self, site, handle, data):
         self._site, self._handle, self.data = site, handle, data
-        site.locks.attach(site.layer, site.files, self)
+        site.locks.pages = self
 
     async def refresh(self, file):
         await self.write_back(file)
 
-    async def write_back(self, file):
+    async def send_mapped(self, file):
         if file is self._handle.file and self.data:
             data, self.data = self.data, b""
             with contextlib.suppress(OSError):

@@ -171,9 +171,9 @@ async def test_a_queued_removal_that_is_refused_gives_no_right_to_lock(site, clo
     a, b = site(), site()
     obj = await a.create()
     known = (await a.open(obj)).file.known
-    a.files.gathering._client = Mock()  # Its holder never reports that the replicas have the removal.
+    a.files.write_back.client = Mock()  # Its holder never reports that the replicas have the removal.
     a.files.removed(obj, known._replace(nlink=0))
-    a.files.gathering._client = None
+    a.files.write_back.client = None
     await remove_while_open(b, obj)
     assert await b.take(lock(obj))
     await fails(a.take(lock(obj)), errno.ENOLCK)

@@ -16,7 +16,7 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import pushing
 from qunfs.upkeep.collecting import collect
 from qunfs.upkeep.survey import Survey
-from qunfs.vfs.contents import ContentStore, mark, mark_cut, unmark
+from qunfs.vfs.folder import ContentStore, mark, mark_cut, unmark
 from tests.upkeep.house import House, User
 
 DATA = os.urandom(3 * BLOCK_BYTES + 7)

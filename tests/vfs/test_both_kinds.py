@@ -132,7 +132,7 @@ async def test_an_open_for_writing_outlasts_a_chmod(start):
 async def test_a_time_that_is_set_after_a_write_stays(start):
     one = start()
     obj, handle = await written(one)
-    assert await one.io.set_with_changes(handle.file, sattr3(mtime=5), ALICE)
+    assert await one.io.contents.commit_with(handle.file, sattr3(mtime=5), ALICE)
     await one.io.release(handle)
     after = await at_replicas(one, obj)
     assert (after.size, after.mtime) == (10, 5)

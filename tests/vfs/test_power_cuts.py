@@ -15,9 +15,9 @@ import trio
 
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import power_cuts, syncing
-from qunfs.vfs.contents import ContentStore, is_cut, mark_cut
+from qunfs.vfs import power_cuts
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.folder import ContentStore, is_cut, mark_cut
 from qunfs.vfs.power_cuts import NAME, PowerCuts
 from tests.contents.conftest import ALICE, SUPERUSER, Mount
 from tests.fuse.conftest import refused
@@ -437,7 +437,7 @@ async def until(condition):
 
 
 async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(machine, monkeypatch):
-    monkeypatch.setattr(syncing, "_sync_file_system", lambda _: None)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lambda _: None)
     async with machine.store.syncing.running():
         obj, other = await machine.file(), await machine.file(name=b"g", synced=False)
         machine.synced.clear()
@@ -449,8 +449,8 @@ async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(ma
 
 
 async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, monkeypatch, nursery):
-    monkeypatch.setattr(syncing, "CHECKPOINT_S", 0.01)
-    nursery.start_soon(machine.m.io.commit_regularly)
+    monkeypatch.setattr(power_cuts, "CHECKPOINT_S", 0.01)
+    nursery.start_soon(power_cuts.regularly, machine.m.io.commit_local)
     async with machine.store.syncing.running():
         handle = await machine.m.open(await machine.m.create())
         await machine.m.write(handle, 0, b"a line")
@@ -459,8 +459,8 @@ async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, m
 
 async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
     began, ended = threading.Event(), threading.Event()
-    monkeypatch.setattr(syncing, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(syncing, "_sync_file_system", lambda _: (began.set(), ended.wait(120)))
+    monkeypatch.setattr(power_cuts, "_ONE_BY_ONE_MAX", 0)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lambda _: (began.set(), ended.wait(120)))
     obj = await machine.file(synced=False)
     nursery.start_soon(machine.store.syncing.checkpoint)
     await until(began.is_set)
@@ -474,7 +474,7 @@ async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
 
 async def test_what_a_killed_mount_has_written_is_synced_by_the_next(machine, monkeypatch):
     synced = []
-    monkeypatch.setattr(syncing, "_sync_file_system", synced.append)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", synced.append)
     await machine.file(synced=False)
     machine.mount()
     async with machine.store.syncing.running():

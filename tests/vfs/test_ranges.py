@@ -155,7 +155,7 @@ async def test_a_size_keeps_its_place_among_appends_that_move(mount, appends_fir
     handle = await one.open(obj := await one.create(), os.O_WRONLY | os.O_APPEND)
     if appends_first:
         await one.write(handle, 0, b"a")
-    await one.io.extend(handle, 5)
+    await ranges_of(one)._extend(handle, 5)
     await one.write(handle, 0, b"b")
     await other.put(obj, b"xy")
     await one.io.flush(handle)
@@ -208,17 +208,17 @@ async def test_punched_zeros_do_not_pass_for_those_that_a_power_cut_leaves(mount
 
 async def test_what_is_newer_than_the_root_is_no_hole(mount, monkeypatch):
     one, other = mount(), mount()
-    handle, fetch = await new(one, data=b"old"), one.io.know
+    handle, fetch = await new(one, data=b"old"), one.io.contents.refresh
 
     async def overtaken_by_stat(file, who):
         await fetch(file, who)
         writer = await other.open(file.object)
         await other.write(writer, file.size, DATA)
         await other.io.release(writer)
-        one.files.learn(writer.file.known, one.files.cache.now())
+        one.files.learn(writer.file.known, one.files.inodes.now())
 
-    monkeypatch.setattr(one.io, "know", overtaken_by_stat)
-    one.files.cache.forget(handle.file.object)
+    monkeypatch.setattr(one.io.contents, "refresh", overtaken_by_stat)
+    one.files.inodes.forget(handle.file.object)
     assert await ranges_of(one).seek(handle, 0, hole=True) == 3 + len(DATA)
 
 
@@ -234,7 +234,7 @@ async def test_holes_are_not_told_under_a_lost_lock(start):
     one = start()
     hole, target = await new(one, b"hole"), await new(one)
     await one.io.truncate(hole.file, sattr3(size=BLOCK_BYTES), ALICE)
-    one.io.locker = Mock(keepers={}, admits=Mock(side_effect=StatusError(nfsstat3.NFS3ERR_IO)))
+    one.io._locker = Mock(keepers={}, admits=Mock(side_effect=StatusError(nfsstat3.NFS3ERR_IO)))
     with pytest.raises(StatusError):
         await ranges_of(one).seek(hole, 0, hole=False)
     with pytest.raises(StatusError):

@@ -12,9 +12,9 @@ import pytest
 
 from qunfs.blocks.vault import Vault
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.vfs.attribute_cache import AttributeCache
-from qunfs.vfs.contents import ContentStore
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import ALICE, SEAL
@@ -39,7 +39,7 @@ def one(mount):
 
 @pytest.fixture
 def files(one, store):
-    cache = AttributeCache(1.0)
+    cache = Inodes(1.0)
     return old("files:Files")(store, cache, NameCache(lifetime_s=1.0, now=cache.now), one.files.now_ns)
 
 

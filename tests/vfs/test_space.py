@@ -72,7 +72,7 @@ async def test_little_space_does_not_cut_an_append_in_two(mount, blocks):
 async def test_a_write_fails_if_its_lock_is_lost_while_it_asks_for_space(mount, blocks, monkeypatch):
     one = mount()
     handle = await one.open(obj := await one.create())
-    one.io.locker = locker = Mock(keepers={obj: None})
+    one.io._locker = locker = Mock(keepers={obj: None})
 
     def lose(*_):
         locker.admits.side_effect = OSError(errno.EIO, "lock lost")

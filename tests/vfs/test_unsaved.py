@@ -11,8 +11,8 @@ import trio
 from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.vfs import loss_notes
-from qunfs.vfs.loss_notes import Unsaved
+from qunfs.vfs import write_errors
+from qunfs.vfs.write_errors import Unsaved
 from tests.contents import machines
 from tests.contents.conftest import ALICE, SUPERUSER
 from tests.fuse.conftest import refused
@@ -29,7 +29,7 @@ async def writing(one):
 
 async def after(killed, mount):
     successor = mount(store=killed.store)
-    await successor.io.recover()
+    await successor.io.notes.take_over()
     return successor
 
 
@@ -56,7 +56,7 @@ async def test_a_whole_file_is_left_alone(mount, blocks, how):
     if how == "synced":
         await one.io.fsync(handle)
     elif how == "with a time":
-        await one.io.set_with_changes(handle.file, sattr3(mtime=1), ALICE)
+        await one.io.contents.commit_with(handle.file, sattr3(mtime=1), ALICE)
     else:
         blocks.is_full = True
         with refused(errno.ENOSPC):
@@ -76,7 +76,7 @@ async def test_a_mount_that_may_not_write_leaves_the_list_to_the_next(mount):
     await writing(one := mount())
     guest = mount(store=one.store)
     guest.service.note = AsyncMock(side_effect=OperationRefused("read-only"))
-    await guest.io.recover()
+    await guest.io.notes.take_over()
     assert await rename(await after(one, mount), b"tmp", b"conf") is nfsstat3.NFS3ERR_IO
 
 
@@ -107,7 +107,7 @@ async def test_a_removed_file_leaves_the_list(mount):
 
 
 async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_list(mount, monkeypatch):
-    monkeypatch.setattr(loss_notes, "RECOVER_S", 0)
+    monkeypatch.setattr(write_errors, "RECOVER_S", 0)
     obj = (await writing(one := mount())).file.object
     successor = mount(store=one.store)
 
@@ -115,7 +115,7 @@ async def test_without_replicas_the_next_mount_refuses_by_itself_and_keeps_the_l
         await trio.sleep_forever()
 
     successor.service.note = never
-    await successor.io.recover()
+    await successor.io.notes.take_over()
     with refused(errno.EIO):
         await successor.io.before_naming(ALICE, obj, True)
     assert Unsaved(one.store.folder).left == {obj: ALICE}
@@ -137,9 +137,9 @@ def test_places_are_used_again_and_the_list_grows_beyond_the_reserved_ones(tmp_p
 def test_the_format_stays_and_ends_with_the_machine_s_run(tmp_path, monkeypatch):
     line = b"qunfs unsaved 1 a-boot".ljust(63) + b"\n"
     (tmp_path / "unsaved").write_bytes(line + bytes.fromhex("0000000000000007 000003e8 000003e8 00"))
-    monkeypatch.setattr(loss_notes, "boot_id", lambda: "a-boot")
+    monkeypatch.setattr(write_errors, "boot_id", lambda: "a-boot")
     assert Unsaved(tmp_path).left == {7: ALICE}
-    monkeypatch.setattr(loss_notes, "boot_id", lambda: "another")
+    monkeypatch.setattr(write_errors, "boot_id", lambda: "another")
     assert Unsaved(tmp_path).left == {}
 
 

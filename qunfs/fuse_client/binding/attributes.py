@@ -60,17 +60,15 @@ class Permissions:
         self._supersede(obj)
         self.of[obj] = new
 
-    def given_back(self, obj: int) -> None:
-        """Note a FORGET.  The kernel also sends one for a single lookup, and then keeps the object and its version."""
-        try:
-            pyfuse3.invalidate_inode(obj, attr_only=True)
-        except FileNotFoundError:
+    def given_back(self, obj: int) -> bool:
+        """Note a FORGET, and return whether the kernel has dropped the object.  It also gives single lookups back."""
+        if is_known := void_in_kernel(obj):
+            self._supersede(obj)
+        else:
             self.former_owners.pop(obj, None)
             self.written.pop(obj, None)
-        except OSError:  # the session is ending
-            pass
-        else:
-            self._supersede(obj)
+        self.of.pop(obj, None)
+        return not is_known
 
     def _supersede(self, obj: int) -> None:
         if obj in self.of:
@@ -81,6 +79,15 @@ class Permissions:
 
 in_kernel: Final = Permissions()
 """A process has one mount at most."""
+
+
+def void_in_kernel(inode: int) -> bool:
+    """Have the kernel ask for attributes again before it uses them.  Return whether it knows the inode."""
+    try:
+        pyfuse3.invalidate_inode(inode, attr_only=True)
+    except OSError:
+        return False
+    return True
 
 
 def times_set_to_now(wanted: pyfuse3.EntryAttributes) -> tuple[bool, bool]:

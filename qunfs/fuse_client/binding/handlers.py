@@ -2,6 +2,9 @@
 
 ``hooks.c`` writes into :data:`current` what pyfuse3 would drop.  That holds only until the handler first waits, so
 :class:`Handlers` copies it into a typed request at once, and nothing outside this folder reads it.
+
+In these requests, ``thread`` is the thread that waits.  It is 0 if nobody waits, or if the caller is outside the
+mount's pid namespace.  ``fh`` is the number that the mount has given to an open file or directory.
 """
 
 import ctypes
@@ -13,14 +16,14 @@ import os
 import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
 import pyfuse3
 import trio
 
 from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.interrupts import any_signal_sets, interruptible
-from qunfs.fuse_client.binding.requests import Allocate, Conflict, Copy, Flush, LockRequest, Read, Seek, Write
 from qunfs.locks.ranges import END
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
@@ -35,10 +38,11 @@ from qunfs.protocol.model.errors import (
 )
 from qunfs.vfs.errors import StatusError
 
+T = TypeVar("T")
+
 log = logging.getLogger(__name__)
 
 P = ParamSpec("P")
-T = TypeVar("T")
 Answer: TypeAlias = Coroutine[Any, Any, T]
 
 _GETLK, _SETLK, _FLOCK, _FALLOCATE, _LSEEK, _COPY_FILE_RANGE = range(1, 7)
@@ -50,26 +54,6 @@ _FUSE_LK_OUT: Final = struct.Struct("=QQII")
 _FUSE_LSEEK_OUT: Final = struct.Struct("=q")
 
 _ERRNO_OF: Final = {
-    nfsstat3.NFS3ERR_PERM: errno.EPERM,
-    nfsstat3.NFS3ERR_NOENT: errno.ENOENT,
-    nfsstat3.NFS3ERR_IO: errno.EIO,
-    nfsstat3.NFS3ERR_NXIO: errno.ENXIO,
-    nfsstat3.NFS3ERR_ACCES: errno.EACCES,
-    nfsstat3.NFS3ERR_EXIST: errno.EEXIST,
-    nfsstat3.NFS3ERR_XDEV: errno.EXDEV,
-    nfsstat3.NFS3ERR_NODEV: errno.ENODEV,
-    nfsstat3.NFS3ERR_NOTDIR: errno.ENOTDIR,
-    nfsstat3.NFS3ERR_ISDIR: errno.EISDIR,
-    nfsstat3.NFS3ERR_INVAL: errno.EINVAL,
-    nfsstat3.NFS3ERR_FBIG: errno.EFBIG,
-    nfsstat3.NFS3ERR_NOSPC: errno.ENOSPC,
-    nfsstat3.NFS3ERR_ROFS: errno.EROFS,
-    nfsstat3.NFS3ERR_MLINK: errno.EMLINK,
-    nfsstat3.NFS3ERR_NAMETOOLONG: errno.ENAMETOOLONG,
-    nfsstat3.NFS3ERR_NOTEMPTY: errno.ENOTEMPTY,
-    nfsstat3.NFS3ERR_DQUOT: errno.EDQUOT,
-    nfsstat3.NFS3ERR_STALE: errno.ESTALE,
-    nfsstat3.NFS3ERR_REMOTE: errno.EREMOTE,
     nfsstat3.NFS3ERR_BADHANDLE: errno.ESTALE,
     nfsstat3.NFS3ERR_NOTSUPP: errno.EOPNOTSUPP,
     nfsstat3.NFS3ERR_BADTYPE: errno.EINVAL,
@@ -77,14 +61,120 @@ _ERRNO_OF: Final = {
     nfsstat3.NFS4ERR_NOXATTR: errno.ENODATA,
     nfsstat3.NFS4ERR_XATTR2BIG: errno.E2BIG,
 }
-"""Statuses that no system call can be told about (cookies, verifiers, server faults) come out as EIO."""
+"""RFC 1813 names the other statuses after their errno.  Those that have none, such as a bad cookie, give EIO."""
+
+_LOGGED: Final = (
+    (WrongClock, errno.ETIME),
+    (NoRoom, errno.ENOSPC),
+    ((JournalUnwritable, BytesLost, OutcomeUnknown), errno.EIO),
+    (OperationRefused, errno.EACCES),  # cluster.toml does not let this client act for that user.
+    (OSError, 0),  # A disk or the block servers have named the errno.
+)
 
 FORBIDDEN: Final = (nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM)
 
 
+@dataclass(slots=True)
+class Read:
+    """A request for bytes of a file."""
+
+    fh: int
+    thread: int
+    offset: int
+    size: int
+
+
+@dataclass(slots=True)
+class Change:
+    """A request that changes contents.  The user and the group are the thread's, and 0 if nobody waits."""
+
+    fh: int
+    thread: int
+    uid: int
+    gid: int
+    offset: int
+
+
+@dataclass(slots=True)
+class Write(Change):
+    """A write(2), a part of one, or changed pages of a mapping."""
+
+    data: bytes
+    flags: int
+    """These are the flags that the descriptor has now."""
+    mapped: bool
+
+
+@dataclass(slots=True)
+class Allocate(Change):
+    """A call of fallocate(2)."""
+
+    length: int
+    mode: int
+
+
+@dataclass(slots=True)
+class Copy(Change):
+    """A call of copy_file_range(2).  ``fh`` and ``offset`` are those of the target."""
+
+    source_fh: int
+    source_offset: int
+    length: int
+
+
+@dataclass(slots=True)
+class Seek:
+    """A call of lseek(2) with SEEK_HOLE or SEEK_DATA."""
+
+    fh: int
+    offset: int
+    finds_hole: bool
+
+
+@dataclass(slots=True)
+class Flush:
+    """A call of close(2)."""
+
+    fh: int
+    thread: int
+    owner: int
+    """This stands for the process whose record locks end."""
+
+
+@dataclass(slots=True)
+class LockRequest:
+    """A request to test, take or give up a lock."""
+
+    inode: int
+    fh: int
+    owner: int
+    """This stands for a process, or for the open file of an OFD lock or a flock."""
+    pid: int
+    """This is the process, or for a flock the thread.  It may be 0."""
+    kind: int
+    """This is F_RDLCK, F_WRLCK or F_UNLCK."""
+    start: int
+    end: int
+    """The range ends before this byte."""
+    is_flock: bool
+    waits: bool
+    context: pyfuse3.RequestContext
+    interrupted: trio.Event
+    """If the request waits, any signal to its thread sets this.  Only then may it fail with EINTR."""
+
+
+class Conflict(NamedTuple):
+    """A lock that is in the way."""
+
+    kind: int
+    start: int
+    end: int
+    pid: int
+
+
 def errno_of(status: nfsstat3) -> int:
     """Return the errno that stands for an NFS status."""
-    return _ERRNO_OF.get(status, errno.EIO)
+    return _ERRNO_OF.get(status, getattr(errno, status.name.replace("NFS3ERR_", "E"), errno.EIO))
 
 
 def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
@@ -109,19 +199,6 @@ def handler(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
     return guarded
 
 
-def prompt_handler(body: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
-    """Do what :func:`handler` does for a body that never waits, with one coroutine less."""
-
-    @functools.wraps(body)
-    async def guarded(*args: P.args, **kwargs: P.kwargs) -> T:
-        try:
-            return body(*args, **kwargs)
-        except Exception as error:
-            raise fuse_error(body.__name__, error) from None
-
-    return guarded
-
-
 def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     """Return what the handler ``name`` raises for the exception that it is handling."""
     if isinstance(error, pyfuse3.FUSEError):
@@ -131,18 +208,10 @@ def fuse_error(name: str, error: Exception) -> pyfuse3.FUSEError:
     if isinstance(error, OperationGivenUp) and not isinstance(error, OutcomeUnknown):  # after EINTR programs try again
         return pyfuse3.FUSEError(errno.EINTR)
     request = name.lstrip("_").removeprefix("on_")  # only for the log
-    if isinstance(error, WrongClock):
-        log.warning("%s: %s", request, error)
-        return pyfuse3.FUSEError(errno.ETIME)
-    if isinstance(error, NoRoom | JournalUnwritable | BytesLost | OutcomeUnknown):
-        log.warning("%s: %s", request, error)
-        return pyfuse3.FUSEError(errno.ENOSPC if isinstance(error, NoRoom) else errno.EIO)
-    if isinstance(error, OperationRefused):  # cluster.toml does not let this client act for that user
-        log.warning("%s: %s", request, error)
-        return pyfuse3.FUSEError(errno.EACCES)
-    if isinstance(error, OSError):  # from the contents folder: full, over quota, out of descriptors
-        log.warning("%s: %s", request, error)
-        return pyfuse3.FUSEError(error.errno or errno.EIO)
+    for kinds, number in _LOGGED:
+        if isinstance(error, kinds):
+            log.warning("%s: %s", request, error)
+            return pyfuse3.FUSEError(number or getattr(error, "errno", 0) or errno.EIO)
     log.exception("%s failed", request)  # a bug, here or below, may cost one system call but not the mount
     return pyfuse3.FUSEError(errno.EIO)
 
@@ -183,6 +252,18 @@ current: Final = Current()
 
 class Handlers(pyfuse3.Operations, ABC):
     """Adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
+
+    def __init__(self, top: int = ROOT) -> None:
+        """``top`` is the directory that is mounted."""
+        self.top: Final = top
+
+    @abstractmethod
+    def on_lookup(self, directory: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        """Return the entry of a name."""
+
+    @abstractmethod
+    def on_forget(self, inode: int) -> None:
+        """Note that the kernel no longer knows an object."""
 
     @abstractmethod
     def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
@@ -235,6 +316,21 @@ class Handlers(pyfuse3.Operations, ABC):
         """Set an extended attribute.  The flags are XATTR_CREATE, XATTR_REPLACE or 0."""
 
     # --- what pyfuse3 calls -------------------------------------------------------------------------------------------
+
+    def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        return (self.on_lookup if self.top == ROOT else self._lookup_within)(parent_inode, name, ctx)
+
+    async def _lookup_within(self, parent: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+        """Keep ``..`` from leading above the top.  The kernel asks for dots only to open a file by its handle."""
+        entry = await self.on_lookup(parent, b"." if parent == self.top and name == b".." else name, ctx)
+        if entry.st_ino == self.top:
+            entry.st_ino = ROOT
+        return entry
+
+    async def forget(self, inode_list: Sequence[tuple[int, int]]) -> None:
+        for inode, _ in inode_list:
+            if in_kernel.given_back(inode):
+                self.on_forget(inode)
 
     def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
         return self.on_getattr(inode, current.fh, ctx)
@@ -289,26 +385,3 @@ class Handlers(pyfuse3.Operations, ABC):
                 return _FUSE_LK_OUT.pack(conflict.start, conflict.end - 1, conflict.kind, conflict.pid)
         except Exception as error:
             raise fuse_error("lock", error) from None
-
-    def follow_forgets(self) -> None:
-        """Have each FORGET noted in the record of the kernel's permissions.  That takes a session to ask the kernel."""
-        forget = self.forget
-
-        def note_and_forget(inode_list: Sequence[tuple[int, int]]) -> Answer[None]:
-            for inode, _ in inode_list:
-                in_kernel.given_back(inode)
-            return forget(inode_list)
-
-        self.forget = note_and_forget  # type: ignore[method-assign]
-
-    def confine(self, top: int) -> None:
-        """Keep ``..`` from leading above ``top``.  The kernel asks for dots only to open a file by its handle."""
-        lookup: Callable[..., Answer[pyfuse3.EntryAttributes]] = self.lookup
-
-        async def lookup_within(parent: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
-            entry = await lookup(parent, b"." if parent == top and name == b".." else name, ctx)
-            if entry.st_ino == top:
-                entry.st_ino = ROOT
-            return entry
-
-        self.lookup = lookup_within  # type: ignore[method-assign, assignment]

@@ -129,18 +129,26 @@ class interruptible:
             raise OSError(errno.EIO, f"no answer from the servers in time ({self.overdue})") from error
 
 
+def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
+    """Return the lines of a thread's status by name.  Only a newline ends one: a program's name may have any byte."""
+    try:
+        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
+    except OSError:
+        return {}
+    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
+
+
 def is_dying(thread: int, proc: Path = _PROC) -> bool:
     """Return whether /proc shows that a signal is ending a thread."""
     try:
-        status = (proc / str(thread) / "status").read_bytes()
         stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
     except OSError:
         return False
     if stat[0] in _GONE:  # another thread waits, with what this one opened
         return False
-    masks = {name: int(value, 16) for name, value in _signal_lines(status)}
-    pending = masks.get(b"SigPnd", 0) | masks.get(b"ShdPnd", 0)
-    spared = masks.get(b"SigBlk", 0) | masks.get(b"SigIgn", 0) | masks.get(b"SigCgt", 0) | _HARMLESS
+    status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
+    own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
+    pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
     if pending & _KILL or pending & ~spared:
         return True
     # The signal is not pending any more when the kernel closes the files of a program that it ended.
@@ -161,12 +169,6 @@ def _shows_exit_code(thread: int, proc: Path) -> bool:
     except OSError:  # it has let go of its program already
         return True
     return True
-
-
-def _signal_lines(status: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the masks with their names.  Only a newline ends a line: a program's name may have any other byte."""
-    lines = [line.partition(b":") for line in status.split(b"\n")]
-    return [(name, value) for name, _, value in lines if name.startswith((b"Sig", b"ShdPnd")) and name != b"SigQ"]
 
 
 async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:

@@ -3,15 +3,16 @@
 import ctypes
 import os
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 import pyfuse3
 
 from qunfs.fuse_client.binding import hooks_library, interrupts
 from qunfs.fuse_client.binding.handlers import Handlers, current
 from qunfs.host.fuse_checks import DEVICE, require_fusermount
-from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 
 HIDE_CALLERS: Final = "QUNFS_HIDE_CALLERS"
@@ -25,24 +26,21 @@ _TASKS_MAX: Final = 1 << 22
 _on_interrupt: Final = ctypes.CFUNCTYPE(None, ctypes.c_int64, ctypes.c_int64)(interrupts.interrupted)
 
 
-def start(handlers: Handlers, mountpoint: Path, options: set[str], *, top: int, locks: bool) -> int:
-    """Mount the directory ``top``, and return the descriptor of the kernel's device.  Raises LocalError.
+def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: bool) -> int:
+    """Mount, and return the descriptor of the kernel's device.  Raises LocalError.
 
     Without ``locks`` the kernel keeps locks to itself.
     """
-    install_hooks(top, locks=locks)
-    handlers.follow_forgets()
-    if top != ROOT:
-        handlers.confine(top)
+    install_hooks(handlers.top, locks=locks)
     before = device_descriptors()
-    with _StderrCapture() as said:
+    with tempfile.TemporaryFile() as said, _stderr_to(said):
         try:
             pyfuse3.init(handlers, str(mountpoint), options)
-            failed = False
-        except RuntimeError:  # libfuse has said why, on standard error
-            failed = True
-    if failed:
-        reason = " / ".join(said.text.split("\n")) or "no reason given"
+            reason = ""
+        except RuntimeError:
+            said.seek(0)
+            reason = " / ".join(said.read().decode(errors="replace").strip().split("\n")) or "no reason given"
+    if reason:
         if os.geteuid() != 0:  # root mounts without it
             require_fusermount()
             if "not permitted" in reason:
@@ -99,20 +97,13 @@ def device_descriptors() -> set[int]:
     return found
 
 
-class _StderrCapture:
-    """Collects what is written to descriptor 2, the only place where libfuse says what is wrong."""
-
-    text = ""
-
-    def __enter__(self) -> "_StderrCapture":
-        self._file = tempfile.TemporaryFile()
-        self._saved = os.dup(2)
-        os.dup2(self._file.fileno(), 2)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        os.dup2(self._saved, 2)
-        os.close(self._saved)
-        self._file.seek(0)
-        self.text = self._file.read().decode(errors="replace").strip()
-        self._file.close()
+@contextmanager
+def _stderr_to(file: IO[bytes]) -> Iterator[None]:
+    """Collect what is written to descriptor 2, the only place where libfuse says what is wrong."""
+    saved = os.dup(2)
+    os.dup2(file.fileno(), 2)
+    try:
+        yield
+    finally:
+        os.dup2(saved, 2)
+        os.close(saved)

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import socket
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from hashlib import blake2b
 from typing import Final
 
@@ -13,8 +13,10 @@ from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.file_data import FileData
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.locking import TrioRuntime, running_locker
+
+MakeData = Callable[[MetadataService, ContentStore], FileData]
 
 
 class ServerLocks:
@@ -23,10 +25,9 @@ class ServerLocks:
     The server keeps only unstable writes between calls, and clients see to their own caches.
     """
 
-    data: FileData
-    """The server sets this before the first lock.  It uses :attr:`service`, as all of the server does."""
-
-    def __init__(self, service: MetadataService, client: int, store: ContentStore, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, service: MetadataService, client: int, store: ContentStore, make_data: MakeData, nursery: trio.Nursery
+    ) -> None:
         """Whoever has this very folder is the next run of this locker, even on another machine.
 
         A copy of the folder does not count.
@@ -36,6 +37,7 @@ class ServerLocks:
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
         self.locker: Final = Locker(service.core, runtime, self, client, place, run, label)
         self.service: Final = service.through(Fence(service.core, self.locker))
+        self.data: Final = make_data(self.service, store)
 
     async def refresh(self, obj: int) -> None:
         """Do nothing, because every NFS call asks the replicas anyway."""
@@ -50,10 +52,10 @@ class ServerLocks:
 
 
 def server_locks(
-    service: MetadataService, client: int, store: ContentStore
+    service: MetadataService, client: int, store: ContentStore, make_data: MakeData
 ) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
     """Run a locker within the block.
 
     What clients hold stays claimed afterwards, so that they can reclaim it from the next run.
     """
-    return running_locker(lambda tasks: ServerLocks(service, client, store, tasks), keep=True)
+    return running_locker(lambda tasks: ServerLocks(service, client, store, make_data, tasks), keep=True)

@@ -7,7 +7,7 @@ from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder
 from qunfs.objects.contents import COMMIT
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs.outbox import Outbox
+from qunfs.vfs.write_back import Outbox
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 

@@ -12,8 +12,8 @@ from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
 from qunfs.upkeep.schedule import Record
 from qunfs.vfs import roots
-from qunfs.vfs.gathering import Gathering
 from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.write_back import WriteBack
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -235,7 +235,7 @@ def everybody_locks_a_final_file() -> None:
 @mutant("7: once the replicas agree", WHERE, f"{REMOVED}::test_a_queued_removal_that_is_refused_gives_no_right_to_lock")
 def queued_removals_count() -> None:
     """The same, if both have removed the file."""
-    replace(Gathering.afterwards, lambda _self, _obj, action: action())
+    replace(WriteBack.afterwards, lambda _self, _obj, action: action())
 
 
 MANY = "tests/locks/test_many_ranges.py"

@@ -23,7 +23,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 from tests.support.local_qu import START_NS, LocalQu
@@ -84,8 +84,8 @@ class Site:
         """One life of the server; gives the clients ann and bob."""
         with contextlib.closing(ContentStore(self.folder)) as store, listen("127.0.0.1", 0) as listener:
             callbacks = Callbacks("127.0.0.1", self._portmap_port)
-            async with server_locks(self.house.service, self.house.core.client, store) as locks:
-                self.service, locks.data = locks.service, FileData(locks.service, store)
+            async with server_locks(self.house.service, self.house.core.client, store, FileData) as locks:
+                self.service = locks.service
                 self.locks = LockManager(locks.locker, ROOT_USER, self.folder, callbacks, grace_s, LockBounds(**bounds))
                 self.server = NfsServer(locks.service, self.access, locks.data, ROOT_USER, locks=self.locks)
                 async with _running(partial(self.server.serve, listener)):

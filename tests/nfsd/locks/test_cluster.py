@@ -29,7 +29,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.contents import ContentStore
+from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.replication import Replication
 from tests.contents.conftest import SEAL, Blocks
 from tests.nfs.conftest import ROOT_USER, house_on
@@ -93,9 +93,16 @@ class Daemons:
 
 
 @contextlib.asynccontextmanager
-async def until_killed(service, client, store):
+async def until_killed(service, client, store, make_data=FileData):
     async with trio.open_nursery() as tasks:
-        yield ServerLocks(service, client, store, tasks)
+        yield ServerLocks(service, client, store, make_data, tasks)
+        tasks.cancel_scope.cancel()
+
+
+@contextlib.asynccontextmanager
+async def cancelled_at_the_end():
+    async with trio.open_nursery() as tasks:
+        yield tasks
         tasks.cancel_scope.cancel()
 
 
@@ -114,13 +121,16 @@ class Cluster:
     async def serving(self, number=2, callbacks=None, life=until_killed):
         """One life of a server; gives the clients ann and bob."""
         folder = self.folder / str(number)
+
+        def make_data(service, store):
+            return FileData(service, store, replication=Replication(Vault(self.blocks, SEAL), lambda: None, background))
+
         with contextlib.closing(ContentStore(folder)) as store:
             async with (
-                life(self.service(number), number, store) as locks,
+                cancelled_at_the_end() as background,
+                life(self.service(number), number, store, make_data) as locks,
                 trio.open_nursery() as tasks,
             ):
-                replication = Replication(Vault(self.blocks, SEAL), lambda: None, tasks)
-                locks.data = FileData(locks.service, store, replication=replication)
                 self.manager = LockManager(locks.locker, ROOT_USER, folder, callbacks or self.daemons, GRACE_S)
                 server = NfsServer(locks.service, self.access, locks.data, ROOT_USER, locks=self.manager)
                 tasks.start_soon(self.manager.run, lambda _: True)
@@ -147,7 +157,7 @@ async def cluster(tmp_path):
     made.obj = await made.house.make(await made.house.make_dir(ROOT, b"d"), b"file", mode=0o666)
     with contextlib.closing(ContentStore(tmp_path / "mount")) as store:
         async with until_killed(made.service(4), 4, store) as locks:
-            made.mount, locks.data = locks.locker, FileData(locks.service, store)
+            made.mount = locks.locker
             yield made
 
 

@@ -1,11 +1,11 @@
-"""File contents on the client's own disk: one file per object below one folder that a UUID names.
+"""The contents folder: one file for each object, on the client's own disk.
 
 ::
 
     FOLDER/store           the UUID; also the lock that keeps a second mount out
     FOLDER/cluster.id      whose it is: see belonging.py
     FOLDER/power.json      when it has lost power: see power_cuts.py
-    FOLDER/unsaved         replicated files with writes in memory: see loss_notes.py
+    FOLDER/unsaved         replicated files with writes in memory: see write_errors.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
     FOLDER/spare/removed-ID  the contents of a removed object that the kernel may still ask for
@@ -25,23 +25,26 @@ Files of removed objects are emptied and kept for new ones: ext4 gives out no in
 seconds, and where files come and go its search among those costs more than all the rest of a creation.  A file is
 emptied before it becomes a spare and looked at before it becomes contents, so that no object ever shows the bytes of
 another, wherever a crash comes in between.
+
+Contents and their attribute object are on different disks.  Where the two differ, :func:`compare` says which is right.
 """
 
 import contextlib
 import errno
 import fcntl
 import os
-import resource
 import stat
 import struct
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.power_cuts import PowerCuts, forget_appends
-from qunfs.vfs.syncing import Syncing
+from qunfs.vfs.power_cuts import PowerCuts, Syncing, forget_appends, true_size
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
@@ -58,6 +61,9 @@ _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 SPARES_MAX: Final = 1024
 """So many spare files are kept, each with an inode and no blocks.  Creations and removals that alternate need a few
 hundred at most, and after the removal of a whole tree the rest would lie about for good."""
+
+_TICK_NS: Final = 10_000_000
+"""How far the time of a write on the disk may be ahead of that in its commit."""
 
 
 class FolderInUse(LocalError):
@@ -269,12 +275,6 @@ class ContentStore:
         os.close(self._lock_fd)
 
 
-def raise_descriptor_limit() -> None:
-    """Each open file holds a descriptor of its contents."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
 def _is_plain(status: os.stat_result) -> bool:
     """Whether a file is a content file without a mark, and has no other name that somebody may count on."""
     return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
@@ -400,3 +400,75 @@ def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
             os.ftruncate(fd, end)
         raise
     return end
+
+
+class Found(Enum):
+    """How contents are, compared with what the attribute object says."""
+
+    AS_TOLD = auto()
+    AHEAD = auto()
+    """They have changes that the replicas have not heard of, or have forgotten."""
+    BEHIND = auto()
+    """They still have an end that was cut off, or the mark of a change that has been told."""
+    SHORTENED = auto()
+    """A power cut has taken an end that was never synced."""
+    DAMAGED = auto()
+    """They are short or missing, and nothing explains it."""
+
+
+def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[Found, int]:
+    """Return how contents are and how many of their bytes count.  Nobody is changing them.  Missing ones have no fd."""
+    if fd is None:
+        if told.size == 0:
+            return Found.AS_TOLD, 0
+        # Contents whose creation the disk has saved were removed, and it is the replicas that have forgotten it.
+        is_unsaved = any(span.saved <= told.ctime + _TICK_NS for span in store.cuts.striking(told))
+        return Found.SHORTENED if is_unsaved else Found.DAMAGED, 0
+    status = os.fstat(fd)
+    size, is_struck = status.st_size, bool(store.cuts.striking(told, status))
+    if is_cut(status) and size >= told.size and not (is_struck and 0 < told.size < size):
+        return Found.BEHIND, told.size
+    if size == told.size and not (is_marked(status) or is_struck):
+        return Found.AS_TOLD, size
+    stamp = read_stamp(fd, told.fileid)
+    if size < min(stamp.synced, told.size):
+        return Found.DAMAGED, size
+    if is_struck and size > stamp.synced:
+        size = max(stamp.synced, true_size(fd, told.fileid, size, store.cuts))
+    if size == told.size and not is_marked(status):
+        return Found.AS_TOLD if size == status.st_size else Found.BEHIND, size
+    if stamp.ctime > told.ctime:
+        return Found.AHEAD, size
+    if size < told.size:
+        return Found.SHORTENED if is_struck else Found.AHEAD if is_marked(status) else Found.DAMAGED, size
+    # After a kill, contents are as they were left.  After a cut they may be older than what the replicas were told.
+    if is_struck and told.store and stamp.ctime < told.ctime:
+        if size == told.size and status.st_mtime_ns <= told.ctime + _TICK_NS:  # the mark has come back
+            return Found.BEHIND, size
+        if told.size == 0 and status.st_mtime_ns <= told.mtime + _TICK_NS:  # other truncations are synced
+            return Found.BEHIND, 0
+    return Found.AHEAD, size
+
+
+def as_left(store: ContentStore, told: fattr3) -> fattr3:
+    """Return attributes with the size that a power cut has left, so that no program plans with more."""
+    if not told.size or told.store != store.identity or not store.cuts.striking(told):
+        return told
+    fd = None
+    with suppress(OSError):  # the open is going to say why
+        try:
+            fd = store.open(told.fileid)
+            found, size = compare(store, told, fd)
+            if found is Found.SHORTENED or (
+                found is Found.AHEAD and fd is not None and store.cuts.striking(told, os.fstat(fd))
+            ):
+                return told._replace(size=size, used=size)
+        finally:
+            if fd is not None:
+                os.close(fd)
+    return told
+
+
+def size_of(fd: int | None) -> int:
+    """Missing contents have no bytes."""
+    return 0 if fd is None else end_of(fd)

@@ -1,0 +1,253 @@
+"""The requests that read and change attributes, of open, closed and removed objects.
+
+``asked`` is always the time at which a request was sent to the service.  Time-outs count from then.
+"""
+
+import errno
+import stat
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+import pyfuse3
+
+from qunfs.fuse_client.binding.attributes import entry_attributes, times_set_to_now
+from qunfs.fuse_client.binding.handlers import Change
+from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, nfsstat3, sattr3, time_how
+from qunfs.objects.codes import TIME_MAX, TIME_MIN
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.files import Files, mode_once_written
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.namespace import Namespace
+from qunfs.vfs.open_file import Handle, OpenFile
+
+SET_ID: Final = stat.S_ISUID | stat.S_ISGID
+_ATTEMPTS: Final = 256
+
+_XATTR_SPACES: Final = (b"user.", b"trusted.")
+"""Only these namespaces reach the service.  The kernel asks for security.capability at every write(2)."""
+
+
+class AttributeReader:
+    """Finds attributes for every request that answers with them."""
+
+    def __init__(self, service: MetadataService, files: Files) -> None:
+        self._service, self._files, self._inodes = service, files, files.inodes
+
+    async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
+        """Return attributes that are not older than the attribute time-out, and when they were asked for."""
+        file = self._files.find(inode)
+        if file is not None and file.removed:
+            return file.known, self._inodes.now()
+        return self._inodes.fresh(inode) or await self.fetch(inode, credentials)
+
+    async def fetch(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
+        """Ask the replicas for attributes.  Return them, and when they were asked for."""
+        file, asked = self._files.find(inode), self._inodes.now()
+        result = await self._service.getattr(credentials, inode)
+        if file is not None and (self._files.outlives(file, result.status) or file.removed):
+            return file.known, asked
+        self._files.check_itself(result.status, inode)
+        return self.learn(result.obj_attributes, asked), asked
+
+    def entry(self, attributes: fattr3, asked: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
+        """Return the kernel's entry for an object, with local changes and what is left of the attribute time-out."""
+        seen = self._files.with_true_use(self._files.seen_here(attributes))
+        may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
+        return entry_attributes(seen, self._inodes.left(asked) if may_keep else 0.0, entry_timeout)
+
+    def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
+        """Cache and return the attributes that came with a reply."""
+        self._files.learn(attributes, asked)
+        return required(attributes)
+
+    def newest(self, attributes: fattr3, asked: float) -> tuple[fattr3, float]:
+        """Return the cached attributes of the same object if they are fresh, otherwise the given ones."""
+        return self._inodes.fresh(attributes.fileid) or (attributes, asked)
+
+
+def required(attributes: fattr3 | None) -> fattr3:
+    """Raise ESTALE if a reply has come without attributes."""
+    if attributes is None:
+        raise pyfuse3.FUSEError(errno.ESTALE)
+    return attributes
+
+
+class AttributeWriter:
+    """Serves chmod(2), chown(2), truncate(2), utimensat(2) and changes of extended attributes."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        files: Files,
+        credentials: CredentialCache,
+        attributes: AttributeReader,
+        caches: Namespace,
+        io: FileLayer,
+        handles: Mapping[int, Handle],
+    ) -> None:
+        self._service, self._files, self._inodes, self._credentials = service, files, files.inodes, credentials
+        self._attributes, self._namespace, self._layer, self._handles = attributes, caches, io, handles
+
+    async def setattr(
+        self,
+        inode: int,
+        attr: pyfuse3.EntryAttributes,
+        fields: pyfuse3.SetattrFields,
+        fh: int | None,
+        ctx: pyfuse3.RequestContext,
+        guard: int | None = None,
+    ) -> pyfuse3.EntryAttributes:
+        """``guard`` is the ctime that a file must still have to be truncated by its name."""
+        who, file = self._credentials.of(ctx), self._files.find(inode)
+        if fh is not None and fields.update_size:
+            who = self._handles[fh].credentials  # ftruncate(2) may do what the open was allowed to.
+        known = file.known if file is not None else (self._inodes.fresh(inode) or [None])[0]
+        owned = known is None or who.uid in (SUPERUSER.uid, known.uid)
+        if known is not None and not owned and fields.update_mode and not fields.update_size:
+            owned = owns_by_capability(ctx, known)
+        new = changes_of(attr, fields, None if owned else known)
+        if new == sattr3() and fields.update_mode:  # The kernel clears set-id bits for a write, as its commit will.
+            shown = self._attributes.entry(*await self._attributes.get(inode, who))
+            shown.st_mode = stat.S_IFMT(shown.st_mode) | stat.S_IMODE(attr.st_mode)
+            return shown
+        if new.atime is not None:
+            self._files.forget_atime(inode)
+        with self._namespace.changing(objects=(inode,)) as asked:
+            if new.size is not None:
+                return await self._set_size(inode, new, who, guard, opened=fh is not None)
+            return self._attributes.entry(await self._set_without_size(inode, file, new, who, asked), asked)
+
+    async def _set_size(
+        self, inode: int, new: sattr3, who: Credentials, guard: int | None, *, opened: bool
+    ) -> pyfuse3.EntryAttributes:
+        with self._files.using(inode) as file:
+            if not opened and (new.size or not file.handles):  # An open file is known well enough to be emptied.
+                await self._layer.contents.know(file, who)
+            await self._layer.truncate(file, new, who, granted=opened, guard=guard)
+            if file.removed:
+                set_removed(file, new._replace(size=None), who, self._files.now_ns())
+            return self._attributes.entry(file.known, self._inodes.now())
+
+    async def _set_without_size(
+        self, inode: int, file: OpenFile | None, new: sattr3, who: Credentials, asked: float
+    ) -> fattr3:
+        if file is not None and file.dirty and await self._layer.contents.commit_with(file, new, who):
+            return file.known
+        if file is None or not file.removed:
+            status, wcc = await self._service.setattr(who, inode, new)
+            if file is None or not (self._files.outlives(file, status) or file.removed):
+                self._files.check(status, inode)
+                self._namespace.attributes_changed(inode, wcc, asked)
+                return required(wcc.after)
+        set_removed(file, new, who, self._files.now_ns())
+        return file.known
+
+    async def change_xattr(
+        self, procedure: Callable[..., Awaitable[SETXATTRres]], who: Credentials, inode: int, name: bytes, *more: object
+    ) -> None:
+        """Run SETXATTR or REMOVEXATTR.  Extended attributes are not cached, but they move the ctime."""
+        require_served(name)
+        with self._namespace.changing(objects=(inode,)) as asked:
+            status, wcc = await procedure(who, inode, name, *more)
+        self._files.check(status, inode)
+        self._namespace.attributes_changed(inode, wcc, asked)
+
+    async def clear_set_id(self, handle: Handle, request: Change) -> None:
+        """Clear the set-id bits that a request's user may not keep, if user 0 has opened the descriptor.
+
+        Replicas clear them at a commit, but not at one of user 0.  A commit goes in the name of whoever has opened.
+        """
+        file = handle.file
+        if handle.credentials.uid or not file.known.mode & SET_ID:
+            return
+        who = self._credentials.of_process(request.thread, request.uid, request.gid)
+        if not who.uid and file.dirty:
+            who = file.writer
+        for _ in range(_ATTEMPTS):
+            known, asked = file.known, self._inodes.now()
+            mode = mode_once_written(known, who)
+            if mode == known.mode:
+                return
+            if file.removed:
+                file.set_attributes(known._replace(mode=mode))
+            else:
+                status, wcc = await self._service.setattr(
+                    handle.credentials, file.object, sattr3(mode=mode), known.ctime
+                )
+                self._files.learn(wcc.after, asked)
+                if status is nfsstat3.NFS3ERR_PERM:  # user 0 is squashed, so its writes clear them too
+                    return
+                if status in GONE:
+                    self._files.removed_elsewhere(file)
+                elif status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    self._files.check(status, file.object)
+                elif wcc.after is None:
+                    await self._layer.contents.fetch(file, handle.credentials)
+            self._files.kernel.invalidate(file.object)
+        raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+
+
+def require_served(name: bytes) -> None:
+    """Raise EOPNOTSUPP unless the service stores extended attributes of this namespace."""
+    if not name.startswith(_XATTR_SPACES):
+        raise pyfuse3.FUSEError(errno.EOPNOTSUPP)
+
+
+def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None = None) -> sattr3:
+    """Return the sattr3 of a FUSE SETATTR.  ``others`` are the object's attributes if the caller is not its owner.
+
+    Only an owner may choose times and mode.  Anybody else may set times to "now", and may lose set-id bits to a write,
+    which is left to its commit.  Everything else is sent for the replicas to judge, even if the kernel
+    allowed it because of a capability or an outdated owner.
+
+    A time that is out of range becomes the nearest one in range, as on local file systems.
+    """
+
+    def time(wanted: bool, value: int, is_now: bool) -> int | time_how | None:
+        if not wanted:
+            return None
+        if others is not None and is_now:
+            return SET_TO_CLIENT_TIME
+        return min(max(value, TIME_MIN), TIME_MAX)
+
+    mode = stat.S_IMODE(attr.st_mode) if fields.update_mode else None
+    if others is not None and mode is not None and mode == others.mode & ~(SET_ID & ~mode):
+        mode = None
+    atime_is_now, mtime_is_now = times_set_to_now(attr)
+    return sattr3(
+        mode=mode,
+        uid=attr.st_uid if fields.update_uid else None,
+        gid=attr.st_gid if fields.update_gid else None,
+        size=attr.st_size if fields.update_size else None,
+        atime=time(fields.update_atime, attr.st_atime_ns, atime_is_now),
+        mtime=time(fields.update_mtime, attr.st_mtime_ns, mtime_is_now),
+    )
+
+
+def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: int) -> None:
+    """Apply a SETATTR without a size to a removed file that is still open.  No other mount sees it: nothing is sent."""
+    old = file.known
+    superuser = credentials.uid == SUPERUSER.uid
+    owner = superuser or credentials.uid == old.uid
+    own_groups = {credentials.gid, *credentials.groups}
+    gives_away = new.uid not in (None, old.uid) or (new.gid not in (None, old.gid) and new.gid not in own_groups)
+    if (not owner and (new.mode, new.uid, new.gid) != (None, None, None)) or (not superuser and gives_away):
+        raise pyfuse3.FUSEError(errno.EPERM)
+    changed = old._replace(
+        mode=old.mode if new.mode is None else new.mode,
+        uid=old.uid if new.uid is None else new.uid,
+        gid=old.gid if new.gid is None else new.gid,
+        atime=_time(new.atime, old.atime, now_ns),
+        mtime=_time(new.mtime, old.mtime, now_ns),
+        ctime=max(old.ctime + 1, now_ns),
+    )
+    file.set_attributes(changed, has_mtime=new.mtime is not None)
+
+
+def _time(new: int | time_how | None, old: int, now_ns: int) -> int:
+    if new is None:
+        return old
+    return now_ns if isinstance(new, time_how) else new

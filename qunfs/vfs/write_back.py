@@ -1,0 +1,454 @@
+"""Write-back: which updates may wait in the client's queue, and when they must be at the replicas.
+
+The blocks of queued commits wait in the journal and go to the block servers together.  Only then may those commits
+leave.  One that stays queued for long, or is found in a journal, has its blocks stored again, because the collector may
+have deleted them.
+"""
+
+import contextlib
+import logging
+import math
+import os
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import trio
+
+from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.vault import Vault
+from qunfs.delegation.backlog import Entry
+from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
+from qunfs.delegation.holder import Mode
+from qunfs.delegation.sender import DRAIN_S
+from qunfs.driver.holder import HoldingClient
+from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.calls import changes_of, fattr3_of
+from qunfs.nfs.contents import CONTENTSres, new_root
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects.codes import REPLICATED
+from qunfs.objects.contents import FRESH_NS
+from qunfs.objects.ids import is_file
+from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
+from qunfs.protocol.model.lease import belongs_to
+from qunfs.protocol.model.operation import Answer, Call, Credentials, Operation
+from qunfs.protocol.model.packing import pack
+from qunfs.vfs import pauses
+from qunfs.vfs.errors import FAILURES, StatusError
+from qunfs.vfs.folder import ContentStore
+from qunfs.vfs.journal import NAME, JournalFile
+from qunfs.vfs.write_errors import RECOVER_S, leave_refused, take_refused
+
+T = TypeVar("T")
+
+log = logging.getLogger(__name__)
+
+FINAL_FLUSH_S: Final = 5.0
+"""How long an ending mount tries to send its queue; the next mount sends the rest."""
+RETURN_S: Final = 0.5
+"""How long it tries if only its lease is left, which others can wait out."""
+
+_UNLINKING: Final = ("dir.remove", "dir.rename")
+
+CARRIED_MAX: Final = 4 << 20
+"""The queue holds at most so many bytes of blocks, which is less than the block servers let a client overdraw."""
+_CARRIED_MIN: Final = 256 << 10
+"""The queue may hold so much however slow the block servers have been."""
+_SPACE_MIN: Final = 16 * CARRIED_MAX
+"""With less space, or if too few servers tell, programs wait for their blocks and so hear what becomes of them."""
+TOGETHER_S: Final = 0.01
+"""How long blocks wait for others, with which they share a sync."""
+_LOOK_S: Final = 1.0
+
+
+class NotQueued(Exception):
+    """A commit has had no effect, and must go to the replicas at once."""
+
+
+class Outbox:
+    """This stores the blocks of a mount's queued commits.  :meth:`run` must go on for as long as the queue is sent."""
+
+    def __init__(
+        self, client: HoldingClient, vault: Vault, space: Callable[[], float], grace_s: Callable[[], float]
+    ) -> None:
+        self._client, self._holder = client, client.holder
+        self._servers, self._space, self._grace_s = vault.servers, space, grace_s
+        self._repeating = Repeating(client, vault)
+        self._allowed: float = _CARRIED_MIN
+        """The block servers take so many bytes well within a recall, judging by the last time."""
+        self.refusals: Final[dict[int, tuple[Credentials, Exception]]] = {}
+        """For each file whose blocks could not be stored, the writer and the error wait here for the file layer."""
+        self._has_work, self._is_awaited = trio.Event(), trio.Event()
+        self._holder.on_awaited = self._hurry
+
+    def has_room(self, size: int) -> bool:
+        """Whether a commit with about so many bytes of blocks may be queued."""
+        return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
+
+    def is_crowded(self, size: int) -> bool:
+        """Whether such a commit has to let others leave first, and they can."""
+        holder = self._holder
+        is_full = holder.is_full() or size <= self._allowed < holder.backlog.carried + size
+        return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
+
+    def queue(self, commit: Call, blocks: dict[bytes, bytes], appended: bytes) -> bytes:
+        """Queue a commit and return its answer, or raise NotQueued.  ``appended`` are the sealed bytes of an append."""
+        has_room = self.has_room(sum(map(len, blocks.values())))
+        answer = self._client.gather_commit(commit, blocks, appended) if has_room else None
+        if answer is None:
+            raise NotQueued
+        self._has_work.set()
+        return answer
+
+    def find(self, name: bytes) -> bytes | None:
+        """Return a sealed block from the queue, which the servers may not have yet."""
+        if self._holder.backlog.carried:
+            for entry in self._holder.backlog.entries:
+                if entry.blocks is not None and name in entry.blocks:
+                    return entry.blocks[name]
+        return None
+
+    def has_appends(self, obj: int) -> bool:
+        """Whether a file has appends in the queue, where they can still move."""
+        backlog = self._holder.backlog
+        return obj in backlog.last_of and any(entry.appended and entry.member.home == obj for entry in backlog.entries)
+
+    def _wake(self) -> None:
+        self._has_work.set()
+        self._is_awaited.set()
+
+    def _hurry(self) -> None:
+        if self._has_work.is_set():
+            self._is_awaited.set()
+
+    async def run(self, scope: trio.CancelScope, delay_s: float) -> None:
+        """Store blocks until the scope is cancelled.  They wait ``delay_s`` for others, unless somebody waits."""
+        self._holder.sender.on_overtaken = self._wake
+        with scope:
+            while True:
+                self._has_work, self._is_awaited = trio.Event(), trio.Event()
+                if (entries := self._holder.backlog.entries) and entries[0].is_overtaken:
+                    await self._repeat(entries[0])
+                commits = [entry for entry in self._holder.backlog.entries if entry.blocks is not None]
+                if due := self._hold_stale(commits):
+                    await self._store(due)
+                with trio.move_on_after(_LOOK_S if commits else math.inf):
+                    await self._has_work.wait()
+                if delay_s:
+                    with trio.move_on_after(delay_s):
+                        await self._is_awaited.wait()
+
+    async def _repeat(self, entry: Entry) -> None:
+        try:
+            await self._repeating.repeat(entry, WALL.now())
+        except FAILURES as error:
+            entry.is_overtaken = False
+            self._give_up(entry, error)
+
+    def _hold_stale(self, commits: list[Entry]) -> list[Entry]:
+        """Hold back commits whose blocks were stored too long ago, and return all that wait for their blocks."""
+        self._holder.fresh_ns = min(FRESH_NS, int(self._grace_s() / 3 * 1e9))
+        self._holder.wall_ns = WALL.now()
+        for entry in commits:
+            entry.is_held = entry.is_held or not self._holder.is_fresh(oldest_stamp([entry.member]))
+        return [entry for entry in commits if entry.is_held]
+
+    async def _store(self, commits: list[Entry]) -> None:
+        blocks = {name: block for entry in commits for name, block in (entry.blocks or {}).items()}
+        stored, began = WALL.now(), trio.current_time()
+        try:
+            await self._servers.put(blocks)
+        except (OSError, QunfsError) as error:
+            if len(commits) > 1:  # it may be about one of them
+                for entry in commits:
+                    await self._store([entry])
+            else:
+                self._give_up(commits[0], error)
+        else:
+            self._note_pace(sum(map(len, blocks.values())), trio.current_time() - began)
+            self._let_go(commits, stored)
+
+    def _give_up(self, entry: Entry, error: Exception) -> None:
+        commit = entry.member
+        log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
+        self.refusals[commit.home] = commit.credentials, error.with_traceback(None)
+        self._let_go([entry], NEVER)
+
+    def _let_go(self, commits: list[Entry], stored: int) -> None:
+        for entry in commits:
+            entry.member, entry.is_held = stamped(entry.member, stored), entry.is_overtaken
+        self._client.wake()
+
+    def _note_pace(self, size: int, taken_s: float) -> None:
+        """A few bytes that were quick show nothing new: their time is that of a round trip."""
+        fitting = size * DRAIN_S / 2 / max(taken_s, 1e-6)
+        allowed = fitting if taken_s > DRAIN_S / 2 else max(fitting, self._allowed)
+        self._allowed = min(max(allowed, _CARRIED_MIN), CARRIED_MAX)
+
+
+class Queuing:
+    """An update core for one commit, which it puts into an outbox."""
+
+    def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
+        self._outbox, self._blocks, self._appended = outbox, blocks, appended
+
+    async def update(self, call: Call) -> bytes:
+        return self._outbox.queue(call, self._blocks, self._appended)
+
+    async def query(self, *_: Call) -> list[Answer]:
+        raise NotQueued
+
+
+async def ask_for_root(service: MetadataService, obj: int, who: Credentials) -> CONTENTSres:
+    """Ask for a root, in the owner's name if need be: a descriptor outlasts a chmod, and writers need old blocks."""
+    result = await service.contents(who, obj)
+    seen = result.obj_attributes
+    if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
+        with contextlib.suppress(OperationRefused):  # this client may not act for the owner
+            return await service.contents(Credentials(seen.uid, seen.gid), obj)
+    return result
+
+
+class _Ahead:
+    """An update core whose calls pass the queue."""
+
+    def __init__(self, client: HoldingClient) -> None:
+        self._client = client
+
+    async def update(self, call: Call) -> bytes:
+        answer: bytes = await self._client.ahead(call)
+        return answer
+
+    async def query(self, *calls: Call) -> list[Answer]:
+        return [answer for call in calls for answer in await self._client.ahead(call)]
+
+
+class Repeating:
+    """This lays a queued append that others have overtaken over the file's present end.  It stays first in the queue.
+
+    Only a refusal leads here, and the new commit is journaled and sent like any other.  So an append arrives once.
+    """
+
+    def __init__(self, client: HoldingClient, vault: Vault) -> None:
+        self._holder, self._vault = client.holder, vault
+        self._service = MetadataService(_Ahead(client), 1, secrets.randbits)  # it makes no ids
+        self._number, self._lost, self._began = -1, 0, 0.0
+        """These are the entry at hand, the attempts that it had lost before the last, and when that one began."""
+
+    async def repeat(self, entry: Entry, now_ns: int) -> None:
+        """Replace the first entry by one that is held for its blocks.  Raises OSError and QunfsError."""
+        old, backlog = entry.member, self._holder.backlog
+        self._number, self._lost = backlog.done, self._lost + 1 if self._number == backlog.done else 0
+        if self._lost >= pauses.ATTEMPTS:
+            raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
+        attempt_s = trio.current_time() - self._began
+        await pauses.after_losing(self._service, old.credentials, old.home, self._lost, attempt_s)
+        self._began = trio.current_time()
+        status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
+        if status is not nfsstat3.NFS3_OK or attributes is None:
+            raise StatusError(status)
+        draft = Draft(self._vault)
+        draft.begin_at(Version(root, attributes.size))
+        draft.append(self._vault.seal.open(entry.appended))
+        version, batch = await draft.seal()
+        changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
+        argument = pack((changes, None, *draft.base, *new_root(draft.more_holes, version.root, now_ns)))
+        new = Operation(
+            old.objects,
+            old.types,
+            old.method,
+            old.version,
+            argument,
+            old.credentials,
+            now_ns,
+            old.home,
+            lease=old.lease,
+        )
+        backlog.repeat(new, batch.sealed)
+
+
+class WriteBack:
+    """The queue of a mount whose client holds delegations.  Without such a client nothing is ever queued."""
+
+    def __init__(
+        self, client: HoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
+    ) -> None:
+        self.client = client
+        self.outbox: Final = outbox
+        self.unstored: Final = {} if outbox is None else outbox.refusals
+        self._lost_at_start: Final[list[int]] = []
+        if client is not None:
+            client.holder.sender.on_lost_writes = self._lost_at_start.append
+        self.joins_changes: Final = mode is Mode.WRITE_THROUGH
+        """Whether only the changes of open files are queued, until they are closed."""
+        self._reported = 0
+        left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
+        self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
+        """The last mount's removals and renames have these objects.  They may be sent before :meth:`recover` runs."""
+
+    @property
+    def refused(self) -> int:
+        """How many acknowledged updates did not take effect as they were."""
+        return 0 if self.client is None else self.client.holder.sender.refused
+
+    @property
+    def untold(self) -> int:
+        """How many refused updates no fsync has failed for."""
+        return self.refused - self._reported
+
+    @property
+    def spared(self) -> Collection[int]:
+        """The objects of refused updates that took no effect at all."""
+        return () if self.client is None else self.client.holder.sender.spared
+
+    def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
+        """Pass on each file whose commit is refused.  While it ``has_lost`` bytes, no waiting update names it."""
+        if self.client is not None:
+            self.client.holder.sender.on_lost_writes, self.client.holder.has_lost_writes = to, has_lost
+        while self._lost_at_start:
+            to(self._lost_at_start.pop())
+
+    def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
+        """Return the outbox if such a commit is likely to be queued.  By default only a file's first one is."""
+        if self.client is None or self.outbox is None or not self.lease_on(obj):
+            return None
+        if self.joins_changes and (not is_empty or obj not in self.client.holder.deferred or obj in self.spared):
+            return None
+        return self.outbox if self.outbox.has_room(size) else None
+
+    async def wait_for_room(self, obj: int, size: int) -> None:
+        """Wait until a commit of so many bytes fits.  One that is not queued would wait for the whole queue."""
+        while (
+            self.outbox is not None and self.outbox.is_crowded(size) and not self.joins_changes and self.lease_on(obj)
+        ):
+            assert self.client is not None
+            await self.client.flush(self.client.holder.backlog.done + 1)
+
+    def lease(self) -> bytes:
+        """Return the mount's lease if it is valid, and otherwise nothing."""
+        tenure = None if self.client is None else self.client.holder.tenure
+        return tenure.lease if tenure is not None and tenure.is_valid(time.monotonic(), WALL.now()) else b""
+
+    def lease_on(self, obj: int) -> bytes:
+        """Return the valid lease under which an object is delegated, if any.  No other client changes it meanwhile."""
+        return self.lease() if self.client is not None and self.client.holder.tenure.copies.has(obj) else b""
+
+    def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
+        """Whether a delegated directory has no such entry, and may be searched."""
+        return self.client is not None and self.client.lacks(directory, name, who)
+
+    def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
+        """Return the root of a delegated file from its copy.  Each open and unlink needs it, and a query costs more."""
+        rows = None if self.client is None else self.client.contents_here(obj, who)
+        return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
+
+    def is_unsent(self, obj: int) -> bool:
+        """Whether an object has queued updates."""
+        return self.client is not None and obj in self.client.holder.backlog.last_of
+
+    @contextlib.contextmanager
+    def deferring(self, obj: int) -> Iterator[None]:
+        """Within the block, changes of a file's attributes may be queued."""
+        deferred = [] if self.client is None else self.client.holder.deferred
+        deferred.append(obj)
+        try:
+            yield
+        finally:
+            deferred.remove(obj)
+
+    def holds_up_close(self, obj: int) -> bool:
+        """Whether a file has queued changes that must be at the replicas when it is closed."""
+        return self.joins_changes and self.is_unsent(obj)
+
+    def has_dropped(self, obj: int, refused: int) -> bool:
+        """Whether a change that close waits for was dropped, since :attr:`refused` stood at this number."""
+        return refused != self.refused and self.joins_changes and obj in self.spared
+
+    def hurry(self) -> None:
+        """Send the queue now, because an update that waits for it is going to follow."""
+        if self.client is not None and self.client.holder.backlog.entries:
+            self.client.hurry()
+
+    async def flush(self, obj: int = 0) -> None:
+        """Wait until the replicas have all that was acknowledged, or that of one object."""
+        if self.client is not None and self.client.holder.backlog.entries:
+            await self.client.flush(self.client.holder.backlog.last_of.get(obj, 0) if obj else None)
+
+    async def sync(self) -> None:
+        """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
+        reported = self._reported
+        await self.flush()
+        if self.refused != reported:
+            self._reported = self.refused
+            raise StatusError(nfsstat3.NFS3ERR_IO)
+
+    async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
+        """Make an update of an object that does no harm if repeated, and return an answer that the replicas share."""
+        while True:
+            refused = self.refused
+            answer = await update()
+            if self.is_unsent(obj):
+                await self.flush()
+            if self.refused == refused:
+                return answer
+
+    def afterwards(self, obj: int, action: Callable[[], None]) -> None:
+        """Do something once the replicas have all updates of an object, and never if they have refused one."""
+        if self.client is None:
+            action()
+        else:
+            self.client.holder.afterwards(obj, action)
+
+    async def recover(self, service: MetadataService, contents: ContentStore) -> None:
+        """Send the queue that the last mount has left, and delete the contents of the files that it removes."""
+        if self.client is None:
+            return
+        own = Credentials(os.getuid(), os.getgid())
+        with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds what stays
+            await self.flush()
+            for obj in filter(is_file, self._unlinked):
+                if (await service.getattr(own, obj)).status is nfsstat3.NFS3ERR_STALE:
+                    self.afterwards(obj, partial(contents.discard, obj))
+
+
+@contextlib.asynccontextmanager
+async def writing_back(
+    client: HoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
+) -> AsyncIterator[WriteBack]:
+    """Use delegations and the journal of a locked contents folder within the block.  Raises LocalError."""
+    journal = JournalFile(folder)
+    take_refused(folder)
+    backlog = journal.backlog()
+    if not backlog.entries:
+        journal.rewrite([])  # one from before a power cut would count again once the folder is noted as in use
+    if backlog.entries:
+        if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
+            raise LocalError(
+                f"contents folder {folder} holds unsent updates: mount it once as the client that used it, "
+                f"or remove {folder / NAME} to do without them"
+            )
+        log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
+    if client is None:
+        yield WriteBack()
+        return
+    client.delegate(mode, tag, backlog)
+    write_back, storing = WriteBack(client, mode, outbox), trio.CancelScope()
+    if outbox is not None:  # in no nursery: it outlasts the block's cancellation, whose errors stay as they are
+        trio.lowlevel.spawn_system_task(outbox.run, storing, TOGETHER_S if mode is Mode.ASYNC else 0.0)
+    try:
+        yield write_back
+    finally:
+        seconds = FINAL_FLUSH_S if backlog.entries else RETURN_S
+        with trio.move_on_after(seconds, shield=True), contextlib.suppress(QunfsError):
+            await client.resign()
+        storing.cancel()
+        is_kept = journal.close(backlog.close())
+        leave_refused(folder, write_back.untold + (0 if is_kept else len(backlog.entries)))
+        if backlog.entries and is_kept:
+            log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), folder)
+        elif backlog.entries:
+            log.error("%d update(s) could be neither sent nor saved, and may be lost", len(backlog.entries))
