@@ -14,7 +14,6 @@ from typing import Final
 
 import trio
 
-from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
@@ -69,9 +68,7 @@ class FileData:
         self._service = service
         self._inodes = Inodes(0.0, capacity=_ATTRIBUTES_KEPT)  # clients cache: this only tells old from new
         step_ns = 1 + secrets.randbelow(_STEP_MAX_NS)
-        self._files = Files(
-            contents, self._inodes, None, lambda: WALL.after(WALL.now() + step_ns), gathering, replication=replication
-        )
+        self._files = Files(contents, self._inodes, write_back=gathering, replication=replication, step_ns=step_ns)
         self._layer = FileLayer(service, contents, self._files, on_lost_writes=self._fail)
         self.namespace: Final = Namespace(self._files, self.before_naming)
         self._unstable: dict[OpenFile, float] = {}

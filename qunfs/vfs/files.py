@@ -78,12 +78,13 @@ class Files:
         *,
         replication: Replication | None = None,
         keeps_atimes: bool = False,
+        step_ns: int = 0,
     ) -> None:
         """Without ``names`` none are remembered.  With ``keeps_atimes`` reading leaves access times alone."""
         self._contents, self._keeps_atimes = contents, keeps_atimes
         self.inodes: Final = inodes
         self.names: Final = names or NameCache(capacity=0)
-        self.now_ns: Final = now_ns
+        self.now_ns, self.step_ns = now_ns, step_ns
         self.write_back: Final = write_back or WriteBack()
         self.kernel, self.replication = kernel or Kernel(), replication
         self.stores: Final = {b"", contents.identity} | (set() if replication is None else {REPLICATED})

@@ -268,13 +268,13 @@ class OpenFile:
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
-    def note_change(self, writer: Credentials, mtime: int) -> None:
-        """The contents changed: a change is later than any before, whatever the clocks of others say."""
+    def note_change(self, writer: Credentials, mtime: int, step_ns: int = 0) -> None:
+        """Note a change, which is later than any before.  ``step_ns`` sets its time apart from other clients'."""
         before = max(0 if self.attributes is None else self.attributes.ctime, self.mtime if self.dirty else 0)
         self.changes += 1
         self.dirty = True
         self.writer = writer
-        self.mtime = mtime if mtime > before else WALL.after(before)
+        self.mtime = mtime if mtime > before and not step_ns else WALL.after(max(before, mtime) + step_ns)
 
     def note_merge(self, ctime: int, now_ns: int) -> None:
         """Its writes now lie over another client's.  Caches and make(1) go by the mtime, so it gets a new one."""

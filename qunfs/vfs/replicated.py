@@ -230,7 +230,7 @@ class ReplicatedContents(Contents):
 
     def note_change(self, file: OpenFile, writer: Credentials) -> None:
         """Make the file dirty, and list it for the next mount in case this one is killed."""
-        file.note_change(writer, self._files.now_ns())
+        file.note_change(writer, self._files.now_ns(), self._files.step_ns)
         if self._unsaved is not None and not file.removed:
             self._unsaved.add(file.object, writer)
 

@@ -90,9 +90,11 @@ async def test_unstable_writes_are_dropped_once_the_file_has_changed(
     assert ok(await old.commit(file)).verifier != written.verifier
 
 
-async def test_a_write_has_another_time_than_a_mount_gives_in_the_same_tick(servers, file, monkeypatch):
-    tick = time.time_ns() + 10**9
-    monkeypatch.setattr(time, "clock_gettime_ns", lambda _: tick)
+@pytest.mark.parametrize("behind_ns", [0, 10**9])
+async def test_a_write_has_another_time_than_a_mount_gives_in_the_same_tick(servers, file, monkeypatch, behind_ns):
+    ctime = ok(await servers[0].put(file, b"x")).wcc.after.ctime
+    tick = ctime if behind_ns else ctime + 10**9
+    monkeypatch.setattr(time, "clock_gettime_ns", lambda _: tick - behind_ns)
     monkeypatch.setattr(WALL, "_last", 0)
     assert tick + 1 < ok(await servers[0].put(file, b"x")).wcc.after.mtime < tick + 10**6
 
