@@ -1,1 +1,1 @@
-"""The process beside each replica that keeps the blocks of replicated contents (docs/internals/file-layer.md)."""
+"""The process beside each replica that keeps the blocks of replicated contents (docs/internals/blocks.md)."""

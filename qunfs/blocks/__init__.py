@@ -1,1 +1,1 @@
-"""Replicated contents: a file's bytes as encrypted blocks that are named by their hashes (file-layer.md)."""
+"""Replicated contents: a file's bytes as encrypted blocks that are named by their hashes (blocks.md)."""

@@ -1,4 +1,4 @@
-"""The block servers of a cluster, for programs that run trio (docs/internals/file-layer.md)."""
+"""The block servers of a cluster, for programs that run trio (docs/internals/blocks.md)."""
 
 import contextlib
 import errno

@@ -1,4 +1,4 @@
-"""When a call arrived, and so whether its client may have gone on at another server (docs/internals/file-layer.md)."""
+"""When a call arrived, and so whether its client may have gone on at another server (docs/internals/nfs-server.md)."""
 
 import math
 import socket

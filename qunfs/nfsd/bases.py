@@ -1,4 +1,4 @@
-"""Keeps writes to replicated contents on the version that they were written over (docs/internals/file-layer.md).
+"""Keeps writes to replicated contents on the version that they were written over (docs/internals/nfs-server.md).
 
 A mount lays its writes over whatever others have committed meanwhile.  An NFS server must not: those others may be its
 own clients, which have moved on and have written the same bytes again, and then newer ones.

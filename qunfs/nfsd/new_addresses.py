@@ -1,4 +1,4 @@
-"""Addresses that this machine has just got, perhaps from another NFS server (docs/internals/file-layer.md).
+"""Addresses that this machine has just got, perhaps from another NFS server (docs/internals/nfs-server.md).
 
 That server's last calls arrived before the address did.  So once it is RECENT_S old here, none of them is recent.
 """

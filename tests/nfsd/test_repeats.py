@@ -1,4 +1,4 @@
-"""A call that comes again gets its first answer, and has no second effect (docs/internals/file-layer.md)."""
+"""A call that comes again gets its first answer, and has no second effect (docs/internals/nfs-server.md)."""
 
 from types import SimpleNamespace
 

@@ -1,4 +1,4 @@
-"""No write is lost without the client's being told to send it again (docs/internals/file-layer.md)."""
+"""No write is lost without the client's being told to send it again (docs/internals/nfs-server.md)."""
 
 import contextlib
 import errno

@@ -1,4 +1,4 @@
-"""A run on files whose clients are NFS servers, to which callers repeat their calls (docs/internals/file-layer.md).
+"""A run on files whose clients are NFS servers, to which callers repeat their calls (docs/internals/nfs-server.md).
 
 A call goes to another server while the first is at it, has died over it, or has answered.  All attempts carry one tag.
 The model keeps receipts too, so the order that must explain all answers has each call take effect once at most.

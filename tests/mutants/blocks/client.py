@@ -6,7 +6,7 @@ from qunfs.blocks.lanes import Lane
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/file-layer.md, what a client does"
+WHERE = "docs/internals/blocks.md, what a client does"
 TESTS = "tests/blocks/test_dispatcher.py"
 
 

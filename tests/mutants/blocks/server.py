@@ -8,7 +8,7 @@ from qunfs.blocks.names import name_of
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/file-layer.md, what a server does"
+WHERE = "docs/internals/blocks.md, what a server does"
 STORE = "tests/blocks/test_store.py"
 SERVICE = "tests/blocks/test_service.py"
 

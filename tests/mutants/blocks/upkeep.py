@@ -9,7 +9,7 @@ from qunfs.upkeep.survey import Survey
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/file-layer.md, why nothing in use is deleted"
+WHERE = "docs/internals/blocks.md, why nothing in use is deleted"
 GC = "tests/upkeep/test_collecting.py"
 FAULTS = "tests/upkeep/test_faults.py"
 PUSH = "tests/upkeep/test_pushing.py"

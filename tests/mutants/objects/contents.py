@@ -68,13 +68,13 @@ def truncated_bytes_stay() -> None:
     replace(tree.truncated, _unchanged)
 
 
-@mutant("the collector keeps every piece", "docs/internals/file-layer.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector keeps every piece", "docs/internals/blocks.md, pieces", f"{PIECES}::{MODEL}")
 def earlier_pieces_are_garbage() -> None:
     """Only the top of a stack survives a collection."""
     wrap(tree.named_by, lambda real, plain, depth: real(plain, depth)[: 1 if depth >= tree.STACKED else None])
 
 
-@mutant("the collector reads the stacks over blocks", "docs/internals/file-layer.md, pieces", f"{PIECES}::{MODEL}")
+@mutant("the collector reads the stacks over blocks", "docs/internals/blocks.md, pieces", f"{PIECES}::{MODEL}")
 def stacks_over_blocks_are_data() -> None:
     """What lies below them is collected."""
     wrap(tree.downwards, lambda real, deepest: real(deepest)[:-1])
@@ -82,7 +82,7 @@ def stacks_over_blocks_are_data() -> None:
 
 @mutant(
     "a full stack is merged",
-    "docs/internals/file-layer.md, pieces",
+    "docs/internals/blocks.md, pieces",
     f"{PIECES}::test_scattered_bytes_keep_to_the_bounds",
 )
 def stacks_grow_for_ever() -> None:

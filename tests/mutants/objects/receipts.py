@@ -9,7 +9,7 @@ from qunfs.protocol.replica import marks
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-WHERE = "docs/internals/file-layer.md, repeated calls"
+WHERE = "docs/internals/nfs-server.md, repeated calls"
 TESTS = "tests/nfsd/test_receipts.py"
 REPEATS = "tests/nfsd/test_repeats.py"
 HONOURED = f"{TESTS}::test_they_are_honoured_for_five_minutes"
