@@ -217,7 +217,7 @@ class _Session:
 
     async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
         """Mount, serve, unmount."""
-        has_locks = self._operations.locker is not None
+        has_locks = self._operations.locks is not None
         device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), locks=has_locks)
         self._device = mounts.device_at(self._mountpoint)
         try:

@@ -146,7 +146,7 @@ class QunfsOperations(Handlers):
 
         locks = None if seat is None else FileLocks(service, seat, files, make_pages, dentries.expire)
         self.locker: Final = None if locks is None else locks.locker
-        self._locks = None if locks is None else MountLocks(locks, self._handles, dentries)
+        self.locks = None if locks is None else MountLocks(locks, self._handles, dentries)
         self._service = service = service if locks is None else locks.service
         self._pages = pages = make_pages(service) if locks is None else cast(KernelPages, locks.pages)
         self._layer = layer = pages.layer
@@ -305,8 +305,8 @@ class QunfsOperations(Handlers):
     @handler
     @checked(to_remove)
     async def unlink(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> None:
-        if self._locks is not None and self._locks.owners:
-            await self._locks.before_unlink(parent_inode, name)
+        if self.locks is not None and self.locks.owners:
+            await self.locks.before_unlink(parent_inode, name)
         await self._updates.remove((parent_inode, name), self._credentials.of(ctx), ctx.pid)
 
     @handler
@@ -325,8 +325,8 @@ class QunfsOperations(Handlers):
         flags: int,
         ctx: pyfuse3.RequestContext,
     ) -> None:
-        if self._locks is not None and self._locks.owners:
-            await self._locks.before_unlink(parent_inode_new, name_new)
+        if self.locks is not None and self.locks.owners:
+            await self.locks.before_unlink(parent_inode_new, name_new)
         source, target = (parent_inode_old, name_old), (parent_inode_new, name_new)
         await self._updates.rename(source, target, flags, self._credentials.of(ctx), ctx.pid)
 
@@ -457,8 +457,8 @@ class QunfsOperations(Handlers):
         handle = self._handles[request.fh]
         self._stop_writing(handle.file, request.fh)  # The release may come only after the program's next call.
         self._pages.returned(handle.file, request.thread)
-        if self._locks is not None and handle.file.object in self._locks.owners:
-            return self._locks.flush(handle.file.object, request.owner, self._layer.flush(handle))
+        if self.locks is not None and handle.file.object in self.locks.owners:
+            return self.locks.flush(handle.file.object, request.owner, self._layer.flush(handle))
         return self._layer.flush(handle)
 
     @handler
@@ -476,8 +476,8 @@ class QunfsOperations(Handlers):
         if file.handles == 1:
             in_kernel.written.pop(file.object, None)
             self._pages.end_append(file)
-        if self._locks is not None and file.object in self._locks.owners:
-            self._locks.release(file.object, fh)
+        if self.locks is not None and file.object in self.locks.owners:
+            self.locks.release(file.object, fh)
         return self._layer.release(handle)
 
     def _stop_writing(self, file: OpenFile, fh: int) -> None:
@@ -556,15 +556,15 @@ class QunfsOperations(Handlers):
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def locks_at_once(self, request: LockRequest) -> bool:
-        return self._locks is not None and self._locks.at_once(request)
+        return self.locks is not None and self.locks.at_once(request)
 
     async def on_getlk(self, request: LockRequest) -> Conflict | None:
-        assert self._locks is not None
-        return await self._beside_pages(request, self._locks.getlk(request))
+        assert self.locks is not None
+        return await self._beside_pages(request, self.locks.getlk(request))
 
     async def on_setlk(self, request: LockRequest) -> None:
-        assert self._locks is not None
-        await self._beside_pages(request, self._locks.setlk(request))
+        assert self.locks is not None
+        await self._beside_pages(request, self.locks.setlk(request))
 
     async def _beside_pages(self, request: LockRequest, locking: Answer[T]) -> T:
         file, thread = self._handles[request.fh].file, request.context.pid

@@ -34,6 +34,9 @@ class StagedClient:
         async with self.gate:
             return self._actor.end(ticket).result
 
+    def stays_delegated(self, _obj, _seconds):
+        return False
+
     async def flush(self, _through=None):
         self._actor.flush()
 

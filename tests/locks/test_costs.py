@@ -20,7 +20,7 @@ class Dropped(list):
     async def refresh(self, file):
         self.append(file.object)
 
-    write_back = refresh
+    send_mapped = refresh
 
 
 async def write(site, obj, data):

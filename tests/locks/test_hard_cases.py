@@ -312,7 +312,7 @@ class Mapping:
         site.locks.pages = self
 
     async def refresh(self, file):
-        await self.write_back(file)
+        await self.send_mapped(file)
 
     async def send_mapped(self, file):
         if file is self._handle.file and self.data:
@@ -331,18 +331,18 @@ async def test_pages_of_another_file_that_come_after_the_unlock_are_fenced(site,
     kernel = Mapping(a, handle, b"old")
     await a.locks.unlock(lock(obj))
     if sent == "before the outage":
-        await kernel.write_back(handle.file)
+        await kernel.send_mapped(handle.file)
     a.link.is_up = False
     assert await b.take(lock(obj), wait=True)
     theirs = await b.open(other)
     await b.layer.write(theirs, 0, b"new")
     await b.layer.release(theirs)
     if sent == "in doubt":
-        nursery.start_soon(kernel.write_back, handle.file)
+        nursery.start_soon(kernel.send_mapped, handle.file)
         await trio.sleep(1)
     a.link.is_up = True
     await trio.sleep(2)
-    await kernel.write_back(handle.file)
+    await kernel.send_mapped(handle.file)
     with contextlib.suppress(OSError):
         await a.layer.release(handle)
     assert await b.contents(other) == (b"new" if who == ALICE else b"old")
