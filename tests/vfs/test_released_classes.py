@@ -2,22 +2,26 @@
 
 import errno
 import os
+import stat
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pkgutil import resolve_name
+from types import SimpleNamespace
 
 import pyfuse3
 import pytest
 
 from qunfs.blocks.vault import Vault
 from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.replication import Replication
-from tests.contents.conftest import ALICE, SEAL
+from tests.contents.conftest import ALICE, SEAL, SUPERUSER
 
 LOCAL, REPLICATED = "file_io:FileIO", "replicated_io:ReplicatedIO"
 
@@ -141,3 +145,142 @@ def test_a_handle_takes_its_fields_in_the_released_order():
 def test_old_fields_are_there_whatever_else_is_imported():
     program = "from qunfs.fuse_client.files import OpenFile; f = OpenFile(1, fd=7); f.cut = True; print(f.fd, f.cut)"
     assert subprocess.check_output([sys.executable, "-c", program]) == b"7 True\n"
+
+
+@pytest.fixture
+def parts(one, files):
+    """These are the parts of a mount, put together as the releases did."""
+    service, credentials = one.service, old("credentials:CredentialCache")()
+    directories = old("directories:Directories")(service, files, files.names)
+    attributes = old("getattr:AttributeReader")(service, files, entry_timeout=60.0)
+    caches = old("cache_updates:CacheUpdates")(files, directories)
+    last = old("name_lookup:LastLookup")(lambda: 0.0)
+    return SimpleNamespace(
+        directories=directories,
+        attributes=attributes,
+        caches=caches,
+        last=last,
+        lookup=old("name_lookup:NameLookup")(
+            service, files, directories, attributes, last, entry_timeout=60.0, revalidate=False
+        ),
+        updates=old("namespace_updates:NamespaceUpdates")(service, files, credentials, attributes, caches),
+    )
+
+
+ROOTS_REQUEST = SimpleNamespace(uid=0, gid=0, pid=0)
+
+
+async def test_the_table_of_files_takes_and_shows_its_cache_and_gathering(store):
+    cache, gathering = old("attributes:AttributeCache")(1.0), old("gathering:Gathering")()
+    files = old("files:Files")(contents=store, cache=cache, names=NameCache(), gathering=gathering)
+    assert (files.cache, files.gathering) == (cache, gathering)
+
+
+async def test_an_entry_has_what_is_left_of_the_time_out_of_its_name(one, parts):
+    found, asked = await parts.attributes.get(await one.create(), ALICE)
+    assert 30 < parts.attributes.entry(found, asked).entry_timeout <= 60
+    assert parts.attributes.entry(found, asked, bound=asked - 60).entry_timeout == 0
+
+
+async def test_a_reader_records_that_another_mount_has_removed_an_open_file(one, make, parts):
+    handle = await make(old(LOCAL)).open(await one.create(), os.O_RDONLY, ALICE)
+    assert not parts.attributes.is_removed(handle.file, nfsstat3.NFS3_OK)
+    assert parts.attributes.is_removed(handle.file, nfsstat3.NFS3ERR_STALE)
+    assert parts.attributes.is_removed(handle.file, nfsstat3.NFS3_OK)
+
+
+async def test_a_name_is_found_by_the_service_and_then_in_the_cache(one, parts):
+    obj, lookup = await one.create(), parts.lookup
+    assert lookup.from_cache(ROOT, b"f", ALICE, 7) is None
+    assert (await lookup.from_service(ROOT, b"f", ALICE, 7)).st_ino == obj
+    assert parts.last.was_just_now(obj, 7)
+    assert lookup.from_cache(ROOT, b"f", ALICE, 7).st_ino == obj
+    with pytest.raises(StatusError, match="NOENT"):
+        await lookup.from_service(ROOT, b"g", ALICE, 7)
+    with pytest.raises(StatusError, match="NOENT"):
+        lookup.from_cache(ROOT, b"g", ALICE, 7)
+
+
+async def test_a_revalidating_subclass_asks_again_for_an_absent_name(one, files, parts):
+    class Mine(old("name_lookup:NameLookup")):
+        pass
+
+    lookup = Mine(one.service, files, parts.directories, parts.attributes, parts.last, entry_timeout=1, revalidate=True)
+    with pytest.raises(StatusError, match="NOENT"):
+        await lookup.from_service(ROOT, b"g", SUPERUSER, 0)
+    assert lookup.from_cache(ROOT, b"g", SUPERUSER, 0) is None
+
+
+async def test_a_directory_is_kept_after_a_lookup_and_after_its_removal(files, parts, monkeypatch):
+    monkeypatch.setattr("qunfs.compat.old_handlers.void_in_kernel", lambda _: None)
+    obj = (await parts.updates.mkdir(ROOT, b"d", 0o755, ROOTS_REQUEST)).st_ino
+    kept = await parts.lookup.kept(ROOT, b"d")
+    assert (kept.st_ino, kept.entry_timeout) == (obj, 0)
+    await parts.updates.rmdir(ROOT, b"d", ROOTS_REQUEST)
+    assert await parts.lookup.kept(ROOT, b"d") is None
+    assert files.removed_directory(obj).fileid == obj
+
+
+async def test_names_are_made_linked_and_removed(one, parts):
+    updates = parts.updates
+    made, _ = await updates.create(ROOT, b"f", 0o644, 0, SUPERUSER, ALICE.uid)
+    assert made.uid == ALICE.uid
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await updates.create(ROOT, b"f", 0o644, 0, SUPERUSER, None)
+    assert raised.value.errno == errno.ESTALE
+    assert (await updates.link(made.fileid, ROOT, b"g", ROOTS_REQUEST)).st_nlink == 2
+    assert stat.S_ISLNK((await updates.symlink(ROOT, b"s", b"f", ROOTS_REQUEST)).st_mode)
+    for kind in (stat.S_IFREG, stat.S_IFIFO):
+        assert (await updates.mknod(ROOT, b"%d" % kind, kind | 0o600, 0, ROOTS_REQUEST)).st_mode == kind | 0o600
+    await updates.unlink(parent_inode=ROOT, name=b"f", ctx=ROOTS_REQUEST)
+    assert (await one.service.lookup(ALICE, ROOT, b"f")).status is nfsstat3.NFS3ERR_NOENT
+
+
+@pytest.mark.parametrize("flags", [0, pyfuse3.RENAME_EXCHANGE])
+async def test_the_cached_names_follow_a_rename(flags, files, parts):
+    f, g = [(await parts.updates.create(ROOT, name, 0o644, 0, SUPERUSER, None))[0].fileid for name in (b"f", b"g")]
+    await parts.updates.rename(ROOT, b"f", ROOT, b"g", flags, ROOTS_REQUEST)
+    assert (files.names.object_at(ROOT, b"f"), files.names.object_at(ROOT, b"g")) == (g if flags else None, f)
+
+
+async def test_changed_attributes_are_passed_by_their_old_names(one, files, parts):
+    obj = await one.create()
+    _, wcc = await one.service.setattr(ALICE, obj, sattr3(mode=0o600))
+    parts.caches.attributes_changed(inode=obj, wcc=wcc, asked=files.cache.now())
+    assert files.cache.fresh(obj)[0].mode == 0o600
+
+
+@pytest.mark.parametrize("is_capable", [True, False])
+async def test_a_capability_lets_a_directory_be_listed(is_capable, parts, monkeypatch):
+    async def allow(*_):
+        return is_capable
+
+    shown = {}
+    monkeypatch.setattr(pyfuse3, "readdir_reply", lambda _token, name, entry, _cookie: shown.setdefault(name, entry))
+    obj = (await parts.updates.mkdir(ROOT, b"d", 0o700, ROOTS_REQUEST)).st_ino
+    await parts.updates.create(obj, b"f", 0o644, 0, SUPERUSER, None)
+    capabilities = SimpleNamespace(allow=allow)
+    reader = old("readdir:DirectoryReader")(parts.directories, parts.attributes, capabilities=capabilities)
+    with nullcontext() if is_capable else pytest.raises(StatusError, match="ACCES"):
+        await reader.readdir(parts.directories.open(obj, ALICE, 0), 0, None)
+    assert 30 < shown[b"f"].entry_timeout <= 60 if is_capable else not shown
+
+
+async def test_an_overdue_request_fails_with_eio():
+    request = old("interrupts:interruptible")(0)
+    assert not request.is_overdue
+    request.is_overdue = True
+    with pytest.raises(OSError, match="-o soft"), request:
+        raise OperationGivenUp
+
+
+async def test_a_replication_shows_the_room_of_the_block_servers(blocks, tmp_path):
+    local = os.statvfs(tmp_path)
+    access = old("replication:BlockAccess")(blocks, SEAL, lambda: (8 * local.f_frsize, 3 * local.f_frsize))
+    async with old("replication:replicating")(access=access, folder=tmp_path) as replication:
+        assert replication.statvfs(local)[2:6] == (8, 3, 3, local.f_files)
+
+
+def test_a_replication_needs_no_fuse():
+    program = "import sys; from qunfs.fuse_client.replication import *; Replication.statvfs; print(*sys.modules)"
+    assert b"pyfuse3" not in subprocess.check_output([sys.executable, "-c", program]).split()

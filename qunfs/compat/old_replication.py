@@ -1,0 +1,19 @@
+"""Importing this module gives ``Replication`` its ``statvfs`` back.  It needs no FUSE, as NFS servers used it too."""
+
+import os
+
+from qunfs.vfs.replication import Replication, replicating
+
+__all__ = ["Replication", "replicating"]
+
+
+def _statvfs(self: Replication, local: os.statvfs_result) -> os.statvfs_result:
+    """Return the figures of the local disk, with the block servers' bytes in place of its own."""
+    room = self.room()
+    if room is None:
+        return local
+    total, free = (size // local.f_frsize for size in room)
+    return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
+
+
+Replication.statvfs = _statvfs  # type: ignore[attr-defined]
