@@ -31,7 +31,7 @@ _XATTR_SPACES: Final = (b"user.", b"trusted.")
 
 
 class AttributeReader:
-    """Finds attributes for every request that answers with them."""
+    """This class finds attributes for every request that answers with them."""
 
     def __init__(self, service: MetadataService, files: Files) -> None:
         self._service, self._files, self._inodes = service, files, files.inodes
@@ -76,7 +76,7 @@ def required(attributes: fattr3 | None) -> fattr3:
 
 
 class AttributeWriter:
-    """Serves chmod(2), chown(2), truncate(2), utimensat(2) and changes of extended attributes."""
+    """This class serves chmod(2), chown(2), truncate(2), utimensat(2) and changes of extended attributes."""
 
     def __init__(
         self,

@@ -41,7 +41,7 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
 
 GROUPS_LIFETIME_S: Final = 1.0
-"""How long the groups of a process are believed.  Reading them costs more than the rest of a cached request."""
+"""This is how long the groups of a process are believed.  Reading them costs more than the rest of a cached request."""
 
 PROCESSES_MAX: Final = 1024
 """The mount remembers the groups of so many processes."""
@@ -98,7 +98,7 @@ def owner_of_new(context: pyfuse3.RequestContext | AsSuperuser) -> int | None:
 
 
 class CredentialCache:
-    """Remembers the supplementary groups of the threads that have lately made requests."""
+    """This class remembers the supplementary groups of the threads that have lately made requests."""
 
     def __init__(
         self, proc: Path = _PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
@@ -240,7 +240,7 @@ class Unbinding(NamedTuple):
     directory: int
     name: bytes
     moves: bool = False
-    """Whether the object gets another parent."""
+    """This says whether the object gets another parent."""
 
 
 Needs = Iterable[Need | Unbinding]
@@ -324,7 +324,7 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
 
 
 class Callers:
-    """Runs the requests of users other than 0 with their groups and capabilities."""
+    """This class runs the requests of users other than 0 with their groups and capabilities."""
 
     def __init__(self, service: MetadataService, files: Files, credentials: CredentialCache) -> None:
         self._service, self._files, self._credentials = service, files, credentials

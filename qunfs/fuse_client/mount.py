@@ -38,16 +38,16 @@ from qunfs.vfs.write_back import writing_back
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 5.0
-"""How long a mount point may take to be looked at before it counts as dead."""
+"""This is how long a mount point may take to be looked at before it counts as dead."""
 
 DISCONNECT_CHECK_S: Final = 0.5
-"""How often a mount looks whether the kernel has let go of it while requests still wait for replicas."""
+"""This is how often a mount looks whether the kernel has let go of it while requests still wait for replicas."""
 
 FINISH_S: Final = 2.0
-"""How long requests under way may take to finish once the mount is to end."""
+"""This is how long requests under way may take to finish once the mount is to end."""
 
 FINAL_REPORT_S: Final = 5.0
-"""How long the files that are still open at the end may take to be committed."""
+"""This is how long the files that are still open at the end may take to be committed."""
 
 _REASONS: Final = {
     nfsstat3.NFS3ERR_NOENT: "does not exist; make it on a mount of the whole tree",
@@ -63,28 +63,28 @@ class MountOptions:
     """How to mount; time-outs in seconds."""
 
     attr_timeout: float = 1.0
-    """How long attributes may be believed without asking the replicas again; 0: always ask."""
+    """This is how long attributes may be believed without asking the replicas again; 0: always ask."""
     entry_timeout: float = 1.0
-    """How long it may be believed that a name is bound to an object, or to nothing."""
+    """This is how long it may be believed that a name is bound to an object, or to nothing."""
     allow_other: bool | None = None
-    """Whether other users may use the mount; None: if the superuser mounts."""
+    """This says whether other users may use the mount; None: if the superuser mounts."""
     revalidate: bool = True
-    """Whether each open asks for attributes (close-to-open), and names that were not there are looked up again.
+    """With this each open asks for attributes (close-to-open), and names that were not there are looked up again.
 
     Without, cached attributes serve files whose contents are here, and what was listed is all there is: what another
     mount did is then seen after the time-outs (the ``nocto`` of nfs(5))."""
     fsname: str = "qunfs"
-    """What the mount table shows as the device."""
+    """This is what the mount table shows as the device."""
     delegations: Mode = Mode.WRITE_THROUGH
     """Delegations need a :class:`HoldingClient`.  A time-out of 0 means to ask always, and so turns them off."""
     flags: frozenset[str] = frozenset()
-    """Options that go to the kernel, such as ``ro``."""
+    """These options go to the kernel, such as ``ro``."""
     patience: float = math.inf
-    """How long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
+    """This is how long a request may wait before it fails with EIO (the ``soft`` of nfs(5))."""
     subdir: str = ""
-    """The path of the directory to mount."""
+    """This is the path of the directory to mount."""
     local_locks: bool = False
-    """Whether locks hold only within this mount, as they do without a :class:`HoldingClient`."""
+    """This says whether locks hold only within this mount, as they do without a :class:`HoldingClient`."""
 
     def fuse_options(self) -> set[str]:
         """Return the options for libfuse."""

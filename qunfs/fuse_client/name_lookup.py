@@ -67,7 +67,7 @@ class _Found(NamedTuple):
 
 
 class NameLookup:
-    """Finds the object that a name in a directory is bound to."""
+    """This class finds the object that a name in a directory is bound to."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class NameLookup:
         return True
 
     async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
-        """Raises StatusError if it fails, and FUSEError(ESTALE) if the kernel has to walk its path again."""
+        """Return the entry of a name.  Raises StatusError, or FUSEError(ESTALE) if the kernel has to walk again."""
         paths, dentries, arrival = self._paths, self._dentries, self._inodes.now()
         if dentries.at(parent, name) in paths.leaving and (kept := await self.kept(parent, name)):
             return kept
@@ -278,7 +278,7 @@ def _owns(credentials: Credentials, attributes: fattr3) -> bool:
 
 
 class Opener:
-    """Opens objects by their present names, in one round trip at most.  A wrong name gives FUSEError(ESTALE)."""
+    """This class opens objects by their present names, in one round trip at most.  A wrong name gives ESTALE."""
 
     def __init__(self, paths: Paths, files: Files, layer: FileLayer, dentries: Dentries, *, revalidate: bool) -> None:
         self._paths, self._files, self._layer = paths, files, layer

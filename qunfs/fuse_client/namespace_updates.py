@@ -30,7 +30,7 @@ _RENAME_FLAGS: Final = pyfuse3.RENAME_NOREPLACE | pyfuse3.RENAME_EXCHANGE
 
 
 class NamespaceUpdates:
-    """Checks the path of each request, has the namespace run it, and returns the kernel's entry."""
+    """This class checks the path of each request, has the namespace run it, and returns the kernel's entry."""
 
     def __init__(
         self,

@@ -86,7 +86,7 @@ from qunfs.vfs.replication import Replication
 from qunfs.vfs.write_back import WriteBack
 
 _INCONCLUSIVE: Final = (errno.EACCES, errno.EAGAIN)
-"""Errors of a lookup that do not tell whether the name exists: no permission, or too much contention."""
+"""These errors of a lookup do not tell whether the name exists: no permission, or too much contention."""
 
 
 class _Descriptor(NamedTuple):
@@ -95,7 +95,7 @@ class _Descriptor(NamedTuple):
     opener: int
     """This thread has opened the file.  Most likely it is the one that waits for a mapping's pages."""
     is_direct: bool
-    """Whether writes bypass the kernel's pages."""
+    """This says whether writes bypass the kernel's pages."""
 
 
 class QunfsOperations(Handlers):

@@ -36,7 +36,7 @@ from qunfs.vfs.roots import is_replicated, root_ctime
 
 
 class KernelCaches(Kernel):
-    """Records what the kernel has of a mount's files.  The file layer calls it, and it never waits."""
+    """This class records what the kernel has of a mount's files.  The file layer calls it, and it never waits."""
 
     orders_writes = True
 
@@ -145,7 +145,7 @@ def reader_of(thread: int, fh: int) -> int:
 
 
 class KernelPages:
-    """Serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
+    """This class serves reads and writes, and has the kernel drop pages and take sizes in the right order."""
 
     def __init__(self, kernel: KernelCaches, files: Files, layer: FileLayer) -> None:
         self._kernel, self._files, self.layer = kernel, files, layer
@@ -346,7 +346,7 @@ class KernelPages:
         assert state is not None
         file.expect_return(part.has_returned)
         if last is None or not part.may_continue(last):
-            is_awaited = state.halved is not None and state.halved.statistics().tasks_waiting
+            is_awaited = state.next_part is not None and state.next_part.statistics().tasks_waiting
             file.note_append(False)
             if is_awaited:
                 await self.layer.contents.catch_up(file)

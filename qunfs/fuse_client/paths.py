@@ -60,7 +60,7 @@ def _horizon(thread: int, retry: _Retry | None, arrival: float) -> float:
 
 
 class Paths:
-    """Checks the names by which requests have come.  Its methods raise FUSEError(ESTALE) for a wrong one."""
+    """This class checks the names by which requests have come.  Its methods raise FUSEError(ESTALE) for a wrong one."""
 
     def __init__(self, service: MetadataService, files: Files, dentries: Dentries, *, checks: bool) -> None:
         self._service, self._files, self._dentries, self.checks = service, files, dentries, checks

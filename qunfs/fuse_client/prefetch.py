@@ -84,7 +84,7 @@ _Attributes = dict[int, fattr3 | None]
 
 
 class Page(NamedTuple):
-    """Entries with their attributes."""
+    """A page is some entries with their attributes."""
 
     names: READDIR3res
     entries: tuple[entryplus3, ...]
@@ -93,7 +93,7 @@ class Page(NamedTuple):
 
 
 class Pages:
-    """Fetches a page in two steps: its names, and then the attributes of their objects."""
+    """This class fetches a page in two steps: its names, and then the attributes of their objects."""
 
     def __init__(self, service: MetadataService, files: Files) -> None:
         self._service, self._files, self._now = service, files, files.inodes.now
@@ -191,7 +191,7 @@ class _Siblings:
 
 
 class Ahead:
-    """Fetches names before programs need them.  Nothing happens in the background unless :meth:`run` runs."""
+    """This class fetches names before programs need them, in the background while :meth:`run` runs."""
 
     def __init__(self, service: MetadataService, files: Files, pages: Pages) -> None:
         self._service, self._files, self._pages = service, files, pages
@@ -409,7 +409,7 @@ _Entries = OrderedDict[int, _Asked]
 
 
 class Removals:
-    """Asks at once for what the next removals need, when a program removes what it has listed.
+    """This class asks at once for what the next removals need, when a program removes what it has listed.
 
     An update must show the histories of its objects, and it can be written back only if they are delegated.
     """

@@ -22,7 +22,7 @@ _PAGES_MAX: Final = 256
 FULL_BYTES: Final = _PAGES_MAX // 2 * mmap.PAGESIZE
 """The kernel cuts no shorter request from a call, unless that has very many buffers or begins within a page."""
 _UNSEEN_S: Final = 0.02
-"""How long commits wait behind a shorter request of a hidden thread.  Nearly all of those are whole calls."""
+"""This is how long commits wait behind a shorter request of a hidden thread.  Nearly all of those are whole calls."""
 UNSEEN_BYTES_MAX: Final = 16 * 1024 * 1024
 """After so many bytes the mount ends a call whose end it would not see.  No commit for memory is due before that."""
 
@@ -173,12 +173,12 @@ class Part:
     thread: int
     size: int
     count: bytes
-    """How many writes of the thread have returned before this one.  It is empty if /proc does not show that."""
+    """This is how many writes of the thread have returned before this one.  It is empty if /proc does not show that."""
     behind: int = 0
-    """How many uncommitted bytes may have come before it in the same call."""
+    """This is how many uncommitted bytes may have come before it in the same call."""
     answered: float = float("inf")
     is_cut_off: bool = False
-    """Whether the mount has ended its call once already.  With O_DIRECT the kernel then tries its pages."""
+    """This says whether the mount has ended its call once already.  With O_DIRECT the kernel then tries its pages."""
 
     @classmethod
     def of(cls, handle: Handle, thread: int, size: int) -> "Part":

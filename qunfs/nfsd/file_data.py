@@ -157,7 +157,7 @@ class FileData:
             await self._layer.write(handle, offset, data, begin)
         except EXPECTED as error:  # the client has told its program of success long ago
             if not _starts_over(error):
-                self._files.errors.add(file.object, error, [where], is_heard=True)
+                self._files.errors.add(file.object, error, [where], is_told_otherwise=True)
                 await self._layer.notes.leave(file.object, handle.credentials, error)
             raise
         if data:

@@ -32,12 +32,12 @@ def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
 
 
 def is_own(cluster: Cluster, folder: Path) -> bool:
-    """Whether a folder says that it is this cluster's.  Raises LocalError."""
+    """Return whether a folder says that it is this cluster's.  Raises LocalError."""
     return (folder / NAME).exists() and _objection(cluster, folder) is None
 
 
 def shares_files(folder: Path) -> bool:
-    """Whether a folder looks like a copy that is made of links, or like the original of one.  Raises OSError."""
+    """Return whether a folder looks like a copy that is made of links, or like the original of one.  Raises OSError."""
     return (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink()
 
 
@@ -124,7 +124,7 @@ def _objection_to_unnamed(cluster: Cluster, folder: Path) -> str | None:
 
 
 def _is_spare_copy(cluster: Cluster, folder: Path) -> bool:
-    """Whether a folder is a copy that nothing has served from, and that no other cluster has in its place."""
+    """Return whether a folder is a copy that nothing has served from, and that no other cluster has in its place."""
     home = _cluster_around(folder)
     return power_cuts.is_copy(folder) and not folder.is_symlink() and (home is None or _is_home_of(cluster, home))
 

@@ -94,7 +94,7 @@ class Contents(ABC):
         """Return the free space for contents."""
         return self._store.statvfs()
 
-    # --- what only contents need that other clients can change too ----------------------------------------------------
+    # --- what only contents need that several clients share -----------------------------------------------------------
 
     def may_be_outdated(self, _file: OpenFile, /) -> bool:
         """Return whether others may have changed the contents since they were last asked for."""
@@ -128,7 +128,7 @@ class Contents(ABC):
             if file.is_queued:
                 await self._files.write_back.flush()
                 await self._commit_once(file, False, whole)  # If the queued commit was refused, it is dirty again.
-            if file.object in self._notes.own and not (file.dirty or self._errors.has(file.object)):
+            if not file.dirty:
                 await self._notes.take_back(file.object)
         finally:
             self._files.unpin(file)
@@ -142,7 +142,7 @@ class Contents(ABC):
                 raise
 
     async def _commit_once(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """If another store has taken the file over, appends follow it there while it is empty."""
+        """Commit.  If another store has emptied the file, move it back here with its appends, and commit those."""
         try:
             await self._lock_and_send(file, durable, whole)
         except StatusError as error:
@@ -155,7 +155,7 @@ class Contents(ABC):
             await self._lock_and_send(file, durable, whole)
 
     async def _lock_and_send(self, file: OpenFile, durable: bool, whole: bool) -> None:
-        """A kernel cuts a long append into parts, and nothing tells which is the last.  So this waits for a moment."""
+        """Send the changes under the file's lock, but first wait a moment if more parts of an append may follow."""
         for waits_left in reversed(range(_PARTS_MAX if whole else 1)):
             async with file.lock:
                 part = file.awaited_part()
@@ -175,7 +175,7 @@ class Contents(ABC):
                 file.note_append(False)
 
     async def _send_changes(self, file: OpenFile) -> None:
-        """The file's lock is held.  Whatever is written meanwhile stays dirty for the next commit.
+        """Send the commit, with the file's lock held.  Whatever is written meanwhile stays dirty for the next one.
 
         The commit bears the time of the last write.  Programs take a ctime that moves after close for another's change.
         """
@@ -263,21 +263,21 @@ class Contents(ABC):
         """
         if file.known.size or file.removed:
             return
-        was_dirty, writer = file.dirty, Handle(file, file.writer)
+        is_unsaved, writer = file.dirty, Handle(file, file.writer)
         start, fd = file.local.take_appends(), file.local.fd
-        old = os.dup(fd) if was_dirty and start is not None and fd is not None else None
+        old = os.dup(fd) if is_unsaved and start is not None and fd is not None else None
         try:
             if old is not None:
                 self._store.detach(file.object)  # Otherwise the truncation would reuse these contents.
             if await self._claim_if_empty(file, who) and old is not None and start is not None:
                 for offset in range(start, os.fstat(old).st_size, _COPIED_BYTES):
                     self.write(writer, offset, read_all(old, _COPIED_BYTES, offset), True)
-                was_dirty = False
+                is_unsaved = False
                 file.local.note_mended(0)
         finally:
             if old is not None:
                 os.close(old)
-            if was_dirty and not file.dirty:
+            if is_unsaved and not file.dirty:
                 self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
 
     async def _claim_if_empty(self, file: OpenFile, who: Credentials) -> bool:

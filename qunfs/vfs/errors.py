@@ -9,7 +9,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import QunfsError
 
 GONE: Final = frozenset({nfsstat3.NFS3ERR_STALE, nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_BADHANDLE})
-"""How a service says that an object is no more."""
+"""This is how a service says that an object is no more."""
 
 
 class StatusError(Exception):

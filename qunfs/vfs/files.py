@@ -36,7 +36,7 @@ class Kernel:
     """What the file layer tells a kernel and asks of it.  This class stands for none, as at an NFS server."""
 
     orders_writes: ClassVar[bool] = False
-    """Whether the kernel keeps a file's writes apart from its truncations."""
+    """This says whether the kernel keeps a file's writes apart from its truncations."""
 
     def answered(self, _obj: int, _size: int, _find: Callable[[int], OpenFile | None], /) -> bool:
         """The kernel is given a file's attributes.  Return whether it may keep them."""
@@ -133,15 +133,15 @@ class Files:
     # --- attributes -------------------------------------------------------------------------------------------------
 
     def is_here(self, attributes: fattr3) -> bool:
-        """Whether the contents of a file are in a store of this mount's, or in none yet."""
+        """Return whether the contents of a file are in a store of this mount's, or in none yet."""
         return attributes.store in self.stores
 
     def has_contents_here(self, obj: int) -> bool:
-        """Whether the folder has bytes of a file that is not in use."""
+        """Return whether the folder has bytes of a file that is not in use."""
         return obj not in self._open and self._contents.has(obj)
 
     def _has_contents(self, file: OpenFile, attributes: fattr3) -> bool:
-        """Whether the open contents are still the file's.  Another store, or blocks, may have taken over."""
+        """Return whether the open contents are still the file's.  Another store, or blocks, may have taken over."""
         return self.is_here(attributes) and not (attributes.store == REPLICATED and file.local.fd is not None)
 
     def require_here(self, file: OpenFile, *, to_change: bool = False) -> None:
@@ -363,12 +363,12 @@ class Files:
 
 
 def may_read(attributes: fattr3, who: Credentials) -> bool:
-    """Whether the mode of a file lets somebody read it, or run it."""
+    """Return whether the mode of a file lets somebody read it, or run it."""
     return is_superuser(who) or bool(granted(attributes.mode, attributes.uid, attributes.gid, who) & (READ | EXECUTE))
 
 
 def may_write(attributes: fattr3, who: Credentials) -> bool:
-    """Whether the mode of a file lets somebody write."""
+    """Return whether the mode of a file lets somebody write."""
     return is_superuser(who) or bool(granted(attributes.mode, attributes.uid, attributes.gid, who) & WRITE)
 
 

@@ -63,7 +63,7 @@ SPARES_MAX: Final = 1024
 hundred at most, and after the removal of a whole tree the rest would lie about for good."""
 
 _TICK_NS: Final = 10_000_000
-"""How far the time of a write on the disk may be ahead of that in its commit."""
+"""This is how far the time of a write on the disk may be ahead of that in its commit."""
 
 
 class FolderInUse(LocalError):
@@ -142,11 +142,11 @@ class ContentStore:
             return os.open(path, _READ_FLAGS)
 
     def reads_only(self, fd: int) -> bool:
-        """Whether :meth:`open` has given a descriptor that is good for reading only."""
+        """Return whether :meth:`open` has given a descriptor that is good for reading only."""
         return self._was_read_only and not is_writable(fd)
 
     def has(self, obj: int) -> bool:
-        """Whether there are contents of an object here."""
+        """Return whether there are contents of an object here."""
         return os.path.lexists(self._path(obj))
 
     def used(self, obj: int) -> int | None:
@@ -276,7 +276,7 @@ class ContentStore:
 
 
 def _is_plain(status: os.stat_result) -> bool:
-    """Whether a file is a content file without a mark, and has no other name that somebody may count on."""
+    """Return whether a file is a content file without a mark, and has no other name that somebody may count on."""
     return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
 
 
@@ -319,12 +319,12 @@ def unmark(fd: int) -> None:
 
 
 def is_marked(status: os.stat_result) -> bool:
-    """Whether contents may have changed since the attribute object was last told, whatever their size."""
+    """Return whether contents may have changed since the attribute object was last told, whatever their size."""
     return bool(status.st_mode & stat.S_ISVTX)
 
 
 def is_cut(status: os.stat_result) -> bool:
-    """Whether contents that are longer than the attribute object says have an end that was to be cut off."""
+    """Return whether contents that are longer than the attribute object says have an end that was to be cut off."""
     return bool(status.st_mode & stat.S_IXUSR)
 
 
@@ -361,7 +361,7 @@ def shorten(fd: int, obj: int, size: int, ctime: int) -> None:
 
 
 def is_writable(fd: int) -> bool:
-    """Whether contents were opened on a disk that took writes then."""
+    """Return whether contents were opened on a disk that took writes then."""
     return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
 
 

@@ -70,13 +70,13 @@ class Size:
     dropped: int = 0
     """The kernel has been made to forget so many of those."""
     is_read: bool = False
-    """Whether the kernel has read pages since an append last had them dropped."""
+    """This says whether the kernel has read pages since an append last had them dropped."""
     followers: int = 0
     """So many reads wait for appends to be committed.  They keep the last page locked, so it shows no zeros."""
 
     @property
     def is_uncached(self) -> bool:
-        """Whether the kernel has nothing to forget.  If it were told to all the same, it would ignore the next size."""
+        """Return whether the kernel has nothing to forget.  Telling it to would make it ignore the next size."""
         return self.dropped == self.given
 
     def lower(self, size: int) -> None:
@@ -102,7 +102,7 @@ class Inode:
     paged: Version | None = None
     """The kernel has pages of only this version of replicated contents."""
     is_longer: bool = False
-    """Whether local contents have grown, and the kernel has not had their attributes since."""
+    """This says whether local contents have grown, and the kernel has not had their attributes since."""
 
 
 class Inodes:

@@ -3,6 +3,7 @@
 Opening a file asks for its attributes.  A write makes the file dirty, and close, fsync or a new name commit it
 (commits.py).  If that commit fails, its caller gets the error and the file stays dirty.  If the last handle's commit
 fails too, replicated bytes are lost and local ones wait in the folder.  write_errors.py records both for all observers.
+A commit that write-back has queued may be refused after its caller has gone on; ``_commit_refused`` sees to that.
 """
 
 import logging
@@ -30,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 class FileLayer:
-    """Opens, reads, writes, truncates and commits the files of one mount or NFS server."""
+    """This class opens, reads, writes, truncates and commits the files of one mount or NFS server."""
 
     def __init__(
         self,
@@ -67,16 +68,16 @@ class FileLayer:
         return self._locker is not None and self._locker.guards(uid, obj)
 
     def _commit_refused(self, obj: int) -> None:
-        """The replicas have refused a queued commit, and so the next fsync of any file fails.
+        """Make a file dirty again whose queued commit was refused, or else record the loss.
 
-        The file gets a note only if its blocks were refused.  Otherwise it has another writer's bytes, which are whole.
+        It gets a note only if its blocks could not be stored.  Otherwise it has another writer's whole bytes.
         """
         file, unstored = self._files.find(obj), self._write_back.unstored.pop(obj, None)
         if file is not None and self.contents.take_back_queued(file):
             return
         is_open = file is not None and file.replicated is not None and not file.removed
-        # The writer of a closed file has only that next fsync to hear it from.
-        self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_heard=not is_open)
+        # The writer of a closed file hears of it from ``WriteBack.sync``, at the next fsync of any file.
+        self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=not is_open)
         if self._replication is not None and unstored is not None:
             self._replication.nursery.start_soon(self._note_unstored, obj, *unstored)
 
@@ -95,7 +96,7 @@ class FileLayer:
         permit: Callable[[fattr3], None] | None = None,
         *,
         fetched: bool = False,
-        truncates: Callable[[], bool | None] = bool,
+        truncates: Callable[[], bool | None] = lambda: False,
         opener: Credentials | None = None,
     ) -> Handle:
         """Open a file: see its attributes as they are now, check that the contents are here, truncate if asked.
@@ -112,7 +113,7 @@ class FileLayer:
         file = self._files.pin(obj)
         try:
             cached = self._files.cached(obj) if looked_up or not self._revalidate else None
-            if cached is not None and cached[0].store == self._store.identity:  # others change without a word to us
+            if cached is not None and cached[0].store == self._store.identity:  # Only those change by this mount alone.
                 self._files.learn(*cached)
             elif not fetched:
                 await self.contents.fetch(file, credentials)
@@ -175,6 +176,7 @@ class FileLayer:
             await self.contents.load(file)
             if not file.dirty:
                 self._errors.make_up(file.object, Gap.UNCOMMITTED)
+                await self.notes.take_back(file.object)
         except StatusError:
             if flags & (os.O_ACCMODE | os.O_APPEND) != os.O_WRONLY:
                 raise
@@ -325,7 +327,8 @@ class FileLayer:
     def _check(self, handle: Handle) -> None:
         """Raise EIO if the file's creation was refused, or else the error of a loss that is new to the handle."""
         file = handle.file
-        if file.removed and file.changes and file.replicated is not None and file.object in self._write_back.spared:
+        is_never_created = file.removed and file.object in self._write_back.spared
+        if is_never_created and file.changes and file.replicated is not None:
             raise StatusError(nfsstat3.NFS3ERR_IO)
         if (status := self._errors.error_since(file.object, handle.seen)) is not None:
             raise StatusError(status)
@@ -391,7 +394,7 @@ class FileLayer:
                 await self.notes.leave(obj, Credentials(os.getuid(), os.getgid()), StatusError(nfsstat3.NFS3ERR_IO))
 
     async def release(self, handle: Handle) -> None:
-        """End a handle whose last descriptor was closed.  If it is the file's last, its commit is the last too."""
+        """End a handle whose last descriptor was closed.  If the last handle's commit fails, record the loss."""
         file = handle.file
         try:
             if file.dirty or file.is_queued:
@@ -400,7 +403,9 @@ class FileLayer:
             if file.handles == 1:
                 # A close(2) has failed before this, unless the writes are pages that came after the last close.
                 is_heard = file not in self._mapped
-                self._errors.add(file.object, error, Gap.UNCOMMITTED if self._is_kept(file) else ALL, is_heard=is_heard)
+                self._errors.add(
+                    file.object, error, Gap.UNCOMMITTED if self._is_kept(file) else ALL, is_told_otherwise=is_heard
+                )
                 await self.notes.leave(file.object, file.writer, error)
             raise
         finally:
@@ -414,7 +419,7 @@ class FileLayer:
             self.abandon(handle)
 
     def _is_kept(self, file: OpenFile) -> bool:
-        """Whether uncommitted writes outlast a file's last handle, so that the next open commits them."""
+        """Return whether uncommitted writes outlast a file's last handle, so that the next open commits them."""
         return file.local.fd is not None and self._files.is_here(file.known)
 
     def abandon(self, handle: Handle) -> None:

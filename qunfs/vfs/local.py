@@ -419,7 +419,7 @@ def _elsewhere(file: OpenFile) -> tuple[None, Found]:
 
 
 def _shows_in_size(file: OpenFile, offset: int) -> bool:
-    """Whether a write there that changes anything makes the size differ from the attribute object's.
+    """Return whether a write there that changes anything makes the size differ from the attribute object's.
 
     It does if nothing below that size is touched, no other size is on its way, and none has left an end that is to go.
     """

@@ -49,13 +49,13 @@ EARLY_MAX: Final = 32
 """So many updates may wait for one that they overtook.  With more, the missing one counts as another client's."""
 
 _HINT: Final = 0
-"""The epoch of bindings that are only hints."""
+"""Bindings of this epoch are only hints."""
 
 _STICKY: Final = 0o1000
 
 
 Mark: TypeAlias = tuple[int, int]
-"""An epoch of a directory, and how many of its bindings had given way to others by then."""
+"""This is an epoch of a directory, and how many of its bindings had given way to others by then."""
 
 
 class Binding(NamedTuple):
@@ -63,9 +63,9 @@ class Binding(NamedTuple):
 
     object: int
     asked: float
-    """When the request was sent that confirmed it last."""
+    """This is when the request was sent that confirmed it last."""
     sticky: bool
-    """Whether the directory lets only owners remove names."""
+    """This says whether the directory lets only owners remove names."""
 
 
 @dataclass(eq=False, slots=True)
@@ -87,12 +87,12 @@ class _Directory:
     sticky: bool
     whole: bool = False
     losses: int = 0
-    """Bindings of this epoch that had to give way to others."""
+    """So many bindings of this epoch had to give way to others."""
     patience: int = PATIENCE_MIN
-    """Lookups that may still find nothing before the next listing."""
+    """So many lookups may still find nothing before the next listing."""
     patience_next: int = PATIENCE_MIN * 2
     early: dict[int, _Update] = field(default_factory=dict)
-    """Updates that overtook others, by the ctime that they found."""
+    """These updates have overtaken others.  They are kept by the ctime that they found."""
 
 
 class NameCache:
@@ -101,11 +101,11 @@ class NameCache:
     def __init__(
         self, capacity: int = NAMES_MAX, lifetime_s: float = 0.0, now: Callable[[], float] = time.monotonic
     ) -> None:
-        """``lifetime_s``: the entry time-out; 0: hints only."""
+        """``lifetime_s`` is the entry time-out.  With 0 all bindings are hints."""
         self._capacity = capacity
         self._lifetime_s = lifetime_s
         self.is_believed: Final = lifetime_s > 0
-        """Whether anything can be knowledge."""
+        """This says whether anything can be knowledge."""
         self._now = now
         self._outdated = -math.inf
         self._bound: OrderedDict[tuple[int, bytes], tuple[int, int]] = OrderedDict()
@@ -128,18 +128,18 @@ class NameCache:
         self._bound.pop((directory, name), None)
 
     def hint(self, directory: int, name: bytes) -> int | None:
-        """The object that a name is believed to be bound to, ABSENT for none, None when nothing is known."""
+        """Return the object that a name is believed to be bound to, ABSENT for none, or None if nothing is known."""
         held = self._bound.get((directory, name))
         return None if held is None else held[0]
 
     def object_at(self, directory: int, name: bytes) -> int | None:
-        """The object that a name is believed to be bound to; None when it is unknown or there is none."""
+        """Return the object that a name is believed to be bound to, or None if it is unknown or there is none."""
         return self.hint(directory, name) or None
 
     # --- knowledge ----------------------------------------------------------------------------------------------------
 
     def known(self, directory: int, name: bytes) -> Binding | None:
-        """What a name is bound to, if that was so at a time less than the entry time-out ago."""
+        """Return what a name is bound to, if that was so at a time less than the entry time-out ago."""
         known = self._directories.get(directory)
         if known is None or known.early or known.asked + self._lifetime_s <= self._now():
             return None
@@ -242,7 +242,7 @@ class NameCache:
             known.whole = True
 
     def wants_listing(self, directory: int) -> bool:
-        """Whether so many lookups have found nothing here that a listing would pay; call once for each of them."""
+        """Count a lookup that has found nothing, and return whether a listing of its directory would pay."""
         known = self._directories.get(directory)
         if known is None or known.whole:
             return False
@@ -262,7 +262,7 @@ class NameCache:
         return known
 
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:
-        """Take note that a directory had these attributes; whether they are those of the state that is known."""
+        """Note that a directory had these attributes, and return whether they are those of the known state."""
         if attributes.ctime > known.ctime and attributes.fileid not in self._updating:
             self._start_over(known, _Update(attributes, asked, {}))
         if attributes.ctime != known.ctime:

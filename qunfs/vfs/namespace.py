@@ -62,7 +62,7 @@ class Namespace:
         files: Files,
         before_naming: BeforeNaming,
         kernel: KernelNames | None = None,
-        on_change: Callable[[int], object] = bool,
+        on_change: Callable[[int], object] = lambda _: None,
     ) -> None:
         """``before_naming`` is that of the file layer.  ``on_change`` gets each directory whose listing is void."""
         self._files, self._inodes, self._names = files, files.inodes, files.names

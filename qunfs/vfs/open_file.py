@@ -6,8 +6,8 @@ An :class:`OpenFile` exists while a handle or a request uses the object.  It is 
 state    what holds                             what leads there
 =======  =====================================  ==================================================================
 clean    The replicas know all writes.          an open; a commit (``settle``); a loss (``drop_writes``)
-dirty    Its size and mtime are those of here.  a write (``note_change``); the refusal of a queued commit
-removed  It lives here alone, and sends none.   the loss of its last name (``remove``), here or on another client
+dirty    Its size and mtime are the local ones. a write (``note_change``); the refusal of a queued commit
+removed  It exists only here, without commits.  the loss of its last name (``remove``), here or on another client
 =======  =====================================  ==================================================================
 
 A commit that fails leaves the file dirty.  A removed file comes back only if its removal was queued and is refused
@@ -33,7 +33,7 @@ from qunfs.vfs.folder import end_of, shorten, unmark
 SUPERUSER: Final = Credentials(0, 0)
 
 NEXT_PART_S: Final = 0.5
-"""How long a kernel may take to send the next part of an append."""
+"""This is how long a kernel may take to send the next part of an append."""
 
 
 @dataclass(eq=False, slots=True)
@@ -42,23 +42,23 @@ class LocalState:
 
     fd: int | None = None
     loaded: bool = False
-    """Whether the contents folder was looked at: from then on no descriptor means no contents."""
+    """This says whether the contents folder was looked at: from then on no descriptor means no contents."""
     is_new: bool = False
-    """Whether the file was created while open, and has had no contents yet."""
+    """This says whether the file was created while open, and has had no contents yet."""
     reads_only: bool = False
-    """Whether the descriptor is good for reading only: the disk was when it was opened."""
+    """This says whether the descriptor is good for reading only: the disk was when it was opened."""
     marked: bool = False
-    """Whether the contents carry the mark."""
+    """This says whether the contents file is marked as having uncommitted writes (see folder.py)."""
     cut: bool = False
-    """Whether the contents carry the note of a cut."""
+    """This says whether the contents file is marked as being truncated (see folder.py)."""
     mending: bool = False
-    """Whether changes are being told that an earlier mount had not committed."""
+    """This says whether changes are being told that an earlier mount had not committed."""
     mended_from: int | None = None
-    """The size that the attribute object had when they were found."""
+    """The attribute object had this size when those changes were found."""
     telling: bool = False
-    """Whether a size was sent to the attribute object that has not been seen there: it may or may not have arrived."""
+    """This says whether a size was sent to the attribute object, and may or may not have arrived."""
     rewritten: bool = False
-    """Whether the contents were emptied, and no write has been committed since."""
+    """This says whether the contents were emptied, and no write has been committed since."""
     appended_from: int | None = None
     """If all uncommitted changes are appends, they begin here."""
 
@@ -84,9 +84,9 @@ class Basis:
 
     ctime: int
     committed: int = 0
-    """The number of the last change before the uncommitted ones."""
+    """This is the number of the last change before the uncommitted ones."""
     is_dropped: bool = False
-    """Whether the uncommitted changes were dropped, because somebody else had changed the file."""
+    """This says whether the uncommitted changes were dropped, because somebody else had changed the file."""
 
 
 @dataclass(eq=False, slots=True)
@@ -103,14 +103,14 @@ class ReplicatedState:
     """The kernel's pages lack none of so many of those changes."""
     sending: trio.Event | None = None
     """This is there while a commit with appends is under way, and is set when its outcome is known."""
-    halved: trio.Event | None = None
+    next_part: trio.Event | None = None
     """This is there while the last append may be only a part of what a program has written at once."""
-    has_returned: Callable[[], bool] = bool
-    """Whether that write is known to be over."""
+    has_returned: Callable[[], bool] = lambda: False
+    """This says whether that write is known to be over."""
     queued: Draft | None = field(default=None, kw_only=True)
-    """Without write-back, the draft of a queued commit is kept until the replicas have taken that commit."""
+    """Without ``-o writeback``, the draft of a queued commit is kept until the replicas have taken it."""
     is_provisional: bool = field(default=False, kw_only=True)
-    """Whether the draft's base has appends that were still queued, and may go elsewhere."""
+    """This says whether the draft's base has appends that were still queued, and may go elsewhere."""
 
 
 @dataclass(eq=False, slots=True)
@@ -119,39 +119,39 @@ class OpenFile:
 
     object: int
     attributes: fattr3 | None = None
-    """The newest attributes that the service gave.  They are never None once a handle exists."""
+    """These are the newest attributes that the service gave.  They are never None once a handle exists."""
     users: int = 0
-    """How many handles and requests use it."""
+    """This is how many handles and requests use it."""
     handles: int = 0
     _: KW_ONLY
     opener: Credentials = SUPERUSER
-    """Who last opened it: the client may ask in that name."""
+    """This is who last opened it: the client may ask in that name."""
     removed: bool = False
     is_removed_here: bool = False
-    """Whether the replicas have removed it for this front end.  A removal that is only queued may yet be refused."""
+    """This says whether the replicas have removed it for this front end.  A queued removal may yet be refused."""
     discards: int = 0
-    """How often what was written to it under a lost lock has been dropped."""
+    """This is how often what was written to it under a lost lock has been dropped."""
     doubted: bool = False
-    """Whether the attributes, or the removal, may come from a queued update that the replicas have refused."""
+    """This says whether its attributes or removal may come from a queued update that the replicas have refused."""
     lock: CheapLock = field(default_factory=CheapLock)
     """It is held during a commit or a truncation: two SETATTRs under way could take effect in the wrong order."""
 
     dirty: bool = False
-    """Whether the contents have changes that the attribute object was not told about."""
+    """This says whether the contents have changes that the attribute object was not told about."""
     changes: int = 0
     """This counts changes, so that a SETATTR can tell whether it covered them all."""
     mtime: int = 0
-    """When the contents last changed, if dirty."""
+    """This is when the contents last changed, if dirty."""
     writer: Credentials = SUPERUSER
-    """Who last changed the contents, if dirty."""
+    """This is who last changed the contents, if dirty."""
     time_stands_until: float = 0.0
     """Only ``qunfs.compat`` uses it."""
     can_be_mapped: bool = False
-    """Whether it has had a handle by which a mapping can write."""
+    """This says whether it has had a handle by which a mapping can write."""
     streams: int = 0
-    """How many of its handles write for others to read."""
+    """This is how many of its handles write for others to read."""
     synced: int = 0
-    """The number of the last change that a sync has saved, or has found lost."""
+    """This is the number of the last change that a sync has saved, or has found lost."""
     refusals: "dict[Handle, nfsstat3]" = field(default_factory=dict)
     """These handles give this error until the file is truncated."""
 
@@ -176,12 +176,12 @@ class OpenFile:
 
     @property
     def is_queued(self) -> bool:
-        """Whether a queued commit has writes that make it dirty again if the replicas refuse them."""
+        """Return whether a queued commit has writes that make it dirty again if the replicas refuse them."""
         return self.replicated is not None and self.replicated.queued is not None
 
     @property
     def has_appends(self) -> bool:
-        """Whether uncommitted appends are among its writes."""
+        """Return whether uncommitted appends are among its writes."""
         if self.replicated is None:
             return self.dirty and self.local.appended_from is not None
         return self.replicated.draft.has_appends
@@ -228,7 +228,7 @@ class OpenFile:
     # --- attributes and removal ---------------------------------------------------------------------------------------
 
     def learn(self, attributes: fattr3) -> bool:
-        """Take attributes from the replicas, unless it has newer ones or is removed.  Return whether it has."""
+        """Take attributes from the replicas, unless it has newer ones or is removed.  Return whether it took them."""
         if self.doubted:
             self.attributes, self.removed, self.doubted = None, False, False
         is_new = not self.removed and (self.attributes is None or attributes.ctime >= self.attributes.ctime)
@@ -283,9 +283,9 @@ class OpenFile:
     def note_append(self, halved: bool) -> None:
         """A part of an append has come after which another may follow, or else the program's write is over."""
         if (state := self.replicated) is not None:
-            if state.halved is not None:
-                state.halved.set()
-            state.halved = trio.Event() if halved else None
+            if state.next_part is not None:
+                state.next_part.set()
+            state.next_part = trio.Event() if halved else None
 
     def expect_return(self, has_returned: Callable[[], bool]) -> None:
         """Take what tells whether the program's write of the next part of an append is over."""
@@ -303,7 +303,7 @@ class OpenFile:
 
     @property
     def may_have_old_pages(self) -> bool:
-        """Whether a mapping may lack a change that is known here.  Following a root drops no pages."""
+        """Return whether a mapping may lack a change that is known here.  Following a root drops no pages."""
         return self.replicated is not None and self.replicated.paged < self.replicated.rebases
 
     def note_fresh_pages(self, rebases: int) -> None:
@@ -314,7 +314,7 @@ class OpenFile:
     def awaited_part(self) -> trio.Event | None:
         """Return what the next part of an append is going to set, if one may still come."""
         state = self.replicated
-        return None if state is None or state.halved is None or state.has_returned() else state.halved
+        return None if state is None or state.next_part is None or state.has_returned() else state.next_part
 
     def mark_synced(self, changes: int) -> None:
         self.synced = changes
@@ -368,23 +368,23 @@ class Handle:
     file: OpenFile
     credentials: Credentials
     keeps_atime: bool = False
-    """Whether it was opened with O_NOATIME."""
+    """This says whether it was opened with O_NOATIME."""
     appends: bool = False
-    """Whether it was opened with O_APPEND."""
+    """This says whether it was opened with O_APPEND."""
     can_map: bool = False
-    """Whether it was opened for reading and writing, as a mapping that writes needs it."""
+    """This says whether it was opened for reading and writing, as a mapping that writes needs it."""
     writes: bool = True
-    """Whether it was opened for writing."""
+    """This says whether it was opened for writing."""
     refused: int = 0
-    """How many queued updates the replicas had refused when it was opened."""
+    """``WriteBack.refused``, the count of refused queued updates, stood here at its open."""
     seen: int = field(default=0, kw_only=True)
-    """The count of losses (write_errors.py) at its open or its last failed fsync.  Later ones are new to it."""
+    """``WriteErrors.count`` stood here at its open or its last failed fsync.  Later losses are new to it."""
     told: int = field(default=0, kw_only=True)
-    """The count of losses when a close or fsync of it last failed."""
+    """``WriteErrors.count`` stood here when a close or fsync of it last failed."""
     rebases: int = field(default=0, kw_only=True)
-    """How often others had changed the file when it was opened."""
+    """This is how often others had changed the file when it was opened."""
 
     @property
     def streams(self) -> bool:
-        """Whether it writes for others to read, as to a log, and not to a scratch file that it reads itself."""
+        """Return whether it writes for others to read, as to a log, and not to a scratch file that it reads itself."""
         return self.writes and (self.appends or not self.can_map)

@@ -46,7 +46,7 @@ _LOW: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
 CHECKPOINT_S: Final = 30.0
-"""How often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
+"""This is how often all is synced.  The kernel would write it about as soon; what counts is to know that it has."""
 _ONE_BY_ONE_MAX: Final = 32
 """For more files and folders the whole file system is synced, which also waits for what others write there."""
 _CHOSEN_MAX: Final = 1024
@@ -62,11 +62,11 @@ class Span(NamedTuple):
     """The times around a power cut, in nanoseconds."""
 
     since: int
-    """When all was last synced."""
+    """This is when all was last synced."""
     until: int
-    """When the folder was opened again."""
+    """This is when the folder was opened again."""
     saved: int
-    """The last time that contents were made or removed, as far as the disk knew.  It saves such changes in order."""
+    """Contents were last made or removed then, as far as the disk knew.  It saves such changes in order."""
 
     def ended(self) -> "Span":
         """A machine may start with its clock behind.  Then the end stays open until the clock has been set."""
@@ -95,7 +95,7 @@ def _cache_id(folder: Path) -> str:
 
 
 def is_copy(folder: Path) -> bool:
-    """Whether a folder is known to have been copied since its last mount: the note there names its own inode."""
+    """Return whether a folder is known to have been copied since its last mount: the note there names its own inode."""
     with suppress(OSError, ValueError, TypeError, LookupError):
         note = json.loads(read_small(folder / NAME))
         return bool(note["format"] == _FORMAT and note["inode"] != (folder / NAME).stat().st_ino)
@@ -109,9 +109,9 @@ class PowerCuts:
         self._path, self._inodes = folder / NAME, _cache_id(folder)
         self.spans: list[Span] = []
         self.was_left_synced = False
-        """Whether the last mount is known to have ended in order."""
+        """This says whether the last mount is known to have ended in order."""
         self.is_new = False
-        """Whether there has been a cut since the last mount began."""
+        """This says whether there has been a cut since the last mount began."""
         try:
             self._read()
         except FileNotFoundError:

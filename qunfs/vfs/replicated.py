@@ -32,15 +32,15 @@ log = logging.getLogger(__name__)
 FILE_HELD_MAX: Final = 16 * 1024 * 1024
 """Once a file has so many uncommitted bytes, the next write commits them first."""
 _HALVED_FACTOR: Final = 4
-"""How much more a file may hold so that an append stays whole."""
+"""This is how much more a file may hold so that an append stays whole."""
 HELD_MAX: Final = 128 * 1024 * 1024
 """All files together may have so many uncommitted bytes."""
 SIZE_MAX: Final = 1 << 50
 """A file of this size has four levels of nodes."""
 WRITE_BACK_S: Final = 10.0
-"""How often files that stay open are committed."""
+"""This is how often files that stay open are committed."""
 _RENEWALS: Final = 3
-"""How often within the grace the blocks of a removed file are stored again."""
+"""This is how often within the grace the blocks of a removed file are stored again."""
 
 _PAGE_BYTES: Final = 4096
 """A block takes at least so much."""
@@ -49,7 +49,7 @@ _SHARE: Final = 2
 
 
 class Space:
-    """This fails a write for which the block servers have no space, since many programs never hear what close(2) says.
+    """This class fails a write that the block servers have no space for, since many programs ignore close(2).
 
     Its estimates of the drafts only make it commit early; they fail no write.
     """
@@ -81,8 +81,9 @@ class Space:
         """Only a commit shows what drafts take: zeros and blocks that are there already take nothing."""
         for other in self._files.all():
             state = other.replicated
-            if state is not None and state.draft.held and within_appends == (state.halved is not None):
-                with contextlib.suppress(*(() if other is file else (StatusError, OSError))):  # its writer will hear
+            if state is not None and state.draft.held and within_appends == (state.next_part is not None):
+                ignored = () if other is file else (StatusError, OSError)  # Another file's writer is going to hear.
+                with contextlib.suppress(*ignored):
                     await self._commit(other)
 
     def _fits(self, size: int) -> bool:
@@ -241,7 +242,9 @@ class ReplicatedContents(Contents):
 
     async def _bound_memory(self, file: OpenFile) -> None:
         state = file.replicated
-        if state is not None and state.draft.weight >= FILE_HELD_MAX * (1 if state.halved is None else _HALVED_FACTOR):
+        if state is not None and state.draft.weight >= FILE_HELD_MAX * (
+            1 if state.next_part is None else _HALVED_FACTOR
+        ):
             await self._spill(file)
         if self._held < HELD_MAX:
             return
@@ -250,7 +253,7 @@ class ReplicatedContents(Contents):
             self._held = sum(each.draft.held for each in self._files.all() if each.draft is not None)
             if self._held < HELD_MAX // 2:
                 break
-            if other.replicated is not None and other.replicated.halved is not None and self._held < 2 * HELD_MAX:
+            if other.replicated is not None and other.replicated.next_part is not None and self._held < 2 * HELD_MAX:
                 continue
             try:
                 await self._spill(other)
@@ -311,12 +314,13 @@ class ReplicatedContents(Contents):
         queued, state.queued = state.queued, None
         if queued is not None:
             state.draft.go_back(queued)
-            if not file.dirty:  # Otherwise a commit that waits behind this one takes them along.
+            if not file.dirty:  # Otherwise its next commit includes them anyway.
                 self.note_change(file, file.writer)
         return queued is not None
 
     async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
-        if file.draft is None and (new.wrote or (new.size and not is_replicated(file))):
+        stays_in_folder = new.wrote or (new.size and not is_replicated(file))  # Only emptying it moves it to blocks.
+        if file.draft is None and stays_in_folder:
             await self._local.send(file, new, who, guard)
             return
         if file.draft is not None:

@@ -31,7 +31,7 @@ class BlockAccess:
     room: Room
     cache_bytes: int = DISK_BYTES
     may_write: Callable[[], bool] = lambda: True
-    """Whether the client's present rights let it store blocks."""
+    """This says whether the client's present rights let it store blocks."""
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
     """For how long blocks that no file names are sure to be kept."""
     gauge: Gauge | None = None

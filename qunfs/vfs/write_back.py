@@ -48,9 +48,9 @@ T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 FINAL_FLUSH_S: Final = 5.0
-"""How long an ending mount tries to send its queue; the next mount sends the rest."""
+"""This is how long an ending mount tries to send its queue; the next mount sends the rest."""
 RETURN_S: Final = 0.5
-"""How long it tries if only its lease is left, which others can wait out."""
+"""This is how long it tries if only its lease is left, which others can wait out."""
 
 _UNLINKING: Final = ("dir.remove", "dir.rename")
 
@@ -61,7 +61,7 @@ _CARRIED_MIN: Final = 256 << 10
 _SPACE_MIN: Final = 16 * CARRIED_MAX
 """With less space, or if too few servers tell, programs wait for their blocks and so hear what becomes of them."""
 TOGETHER_S: Final = 0.01
-"""How long blocks wait for others, with which they share a sync."""
+"""This is how long blocks wait for others, with which they share a sync."""
 _LOOK_S: Final = 1.0
 
 
@@ -70,7 +70,7 @@ class NotQueued(Exception):
 
 
 class Outbox:
-    """This stores the blocks of a mount's queued commits.  :meth:`run` must go on for as long as the queue is sent."""
+    """An outbox stores the blocks of queued commits.  :meth:`run` must go on for as long as the queue is sent."""
 
     def __init__(
         self, client: HoldingClient, vault: Vault, space: Callable[[], float], grace_s: Callable[[], float]
@@ -80,17 +80,17 @@ class Outbox:
         self._repeating = Repeating(client, vault)
         self._allowed: float = _CARRIED_MIN
         """The block servers take so many bytes well within a recall, judging by the last time."""
-        self.refusals: Final[dict[int, tuple[Credentials, Exception]]] = {}
+        self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
         """For each file whose blocks could not be stored, the writer and the error wait here for the file layer."""
         self._has_work, self._is_awaited = trio.Event(), trio.Event()
         self._holder.on_awaited = self._hurry
 
     def has_room(self, size: int) -> bool:
-        """Whether a commit with about so many bytes of blocks may be queued."""
+        """Return whether a commit with about so many bytes of blocks may be queued."""
         return self._holder.backlog.carried + size <= self._allowed and _SPACE_MIN <= self._space() < math.inf
 
     def is_crowded(self, size: int) -> bool:
-        """Whether such a commit has to let others leave first, and they can."""
+        """Return whether such a commit has to let others leave first, and they can."""
         holder = self._holder
         is_full = holder.is_full() or size <= self._allowed < holder.backlog.carried + size
         return is_full and bool(holder.backlog.entries) and holder.sender.obstacle is None
@@ -113,7 +113,7 @@ class Outbox:
         return None
 
     def has_appends(self, obj: int) -> bool:
-        """Whether a file has appends in the queue, where they can still move."""
+        """Return whether a file has appends in the queue, where they can still move."""
         backlog = self._holder.backlog
         return obj in backlog.last_of and any(entry.appended and entry.member.home == obj for entry in backlog.entries)
 
@@ -175,8 +175,8 @@ class Outbox:
     def _give_up(self, entry: Entry, error: Exception) -> None:
         commit = entry.member
         log.error("object %x: what was written to it cannot be stored: %s", commit.home, error)
-        self.refusals[commit.home] = commit.credentials, error.with_traceback(None)
-        self._let_go([entry], NEVER)
+        self.unstored[commit.home] = commit.credentials, error.with_traceback(None)
+        self._let_go([entry], NEVER)  # With that time the replicas refuse the commit.
 
     def _let_go(self, commits: list[Entry], stored: int) -> None:
         for entry in commits:
@@ -228,7 +228,7 @@ class _Ahead:
 
 
 class Repeating:
-    """This lays a queued append that others have overtaken over the file's present end.  It stays first in the queue.
+    """This class puts an overtaken queued append at the file's present end.  The append stays first in the queue.
 
     Only a refusal leads here, and the new commit is journaled and sent like any other.  So an append arrives once.
     """
@@ -242,7 +242,8 @@ class Repeating:
     async def repeat(self, entry: Entry, now_ns: int) -> None:
         """Replace the first entry by one that is held for its blocks.  Raises OSError and QunfsError."""
         old, backlog = entry.member, self._holder.backlog
-        self._number, self._lost = backlog.done, self._lost + 1 if self._number == backlog.done else 0
+        self._lost = self._lost + 1 if self._number == backlog.done else 0
+        self._number = backlog.done
         if self._lost >= pauses.ATTEMPTS:
             raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
         attempt_s = trio.current_time() - self._began
@@ -279,12 +280,12 @@ class WriteBack:
     ) -> None:
         self.client = client
         self.outbox: Final = outbox
-        self.unstored: Final = {} if outbox is None else outbox.refusals
+        self.unstored: Final = {} if outbox is None else outbox.unstored
         self._lost_at_start: Final[list[int]] = []
         if client is not None:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
-        """Whether only the changes of open files are queued, until they are closed."""
+        """This says whether only the changes of open files are queued, until they are closed."""
         self._reported = 0
         left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
@@ -292,17 +293,17 @@ class WriteBack:
 
     @property
     def refused(self) -> int:
-        """How many acknowledged updates did not take effect as they were."""
+        """Return how many acknowledged updates did not take effect as they were."""
         return 0 if self.client is None else self.client.holder.sender.refused
 
     @property
     def untold(self) -> int:
-        """How many refused updates no fsync has failed for."""
+        """Return how many refused updates no fsync has failed for."""
         return self.refused - self._reported
 
     @property
     def spared(self) -> Collection[int]:
-        """The objects of refused updates that took no effect at all."""
+        """Return the objects of refused updates that took no effect at all."""
         return () if self.client is None else self.client.holder.sender.spared
 
     def tell_lost_writes(self, to: Callable[[int], None], has_lost: Callable[[int], bool] | None = None) -> None:
@@ -338,7 +339,7 @@ class WriteBack:
         return self.lease() if self.client is not None and self.client.holder.tenure.copies.has(obj) else b""
 
     def lacks(self, directory: int, name: bytes, who: Credentials) -> bool:
-        """Whether a delegated directory has no such entry, and may be searched."""
+        """Return whether a delegated directory has no such entry, and may be searched."""
         return self.client is not None and self.client.lacks(directory, name, who)
 
     def contents(self, obj: int, who: Credentials) -> CONTENTSres | None:
@@ -347,7 +348,7 @@ class WriteBack:
         return None if rows is None else CONTENTSres(nfsstat3.NFS3_OK, fattr3_of(obj, rows[0]), rows[1])
 
     def is_unsent(self, obj: int) -> bool:
-        """Whether an object has queued updates."""
+        """Return whether an object has queued updates."""
         return self.client is not None and obj in self.client.holder.backlog.last_of
 
     @contextlib.contextmanager
@@ -361,11 +362,11 @@ class WriteBack:
             deferred.remove(obj)
 
     def holds_up_close(self, obj: int) -> bool:
-        """Whether a file has queued changes that must be at the replicas when it is closed."""
+        """Return whether a file has queued changes that must be at the replicas when it is closed."""
         return self.joins_changes and self.is_unsent(obj)
 
     def has_dropped(self, obj: int, refused: int) -> bool:
-        """Whether a change that close waits for was dropped, since :attr:`refused` stood at this number."""
+        """Return whether a change that close waits for was dropped, since :attr:`refused` stood at this number."""
         return refused != self.refused and self.joins_changes and obj in self.spared
 
     def hurry(self) -> None:
@@ -379,7 +380,7 @@ class WriteBack:
             await self.client.flush(self.client.holder.backlog.last_of.get(obj, 0) if obj else None)
 
     async def sync(self) -> None:
-        """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
+        """Flush the queue.  Raise EIO for unstored for which no call had failed when this one began."""
         reported = self._reported
         await self.flush()
         if self.refused != reported:

@@ -82,7 +82,7 @@ _RESERVED: Final = 1024
 
 
 class Gap(Enum):
-    """A loss of local contents that has no place in the file."""
+    """A gap is a loss of local contents that is not a range of bytes."""
 
     UNCOMMITTED = auto()
     """The bytes are in the contents folder, but the replicas do not know of them until the next open."""
@@ -105,7 +105,7 @@ class _Loss:
     is_heard: bool = True
     has_failed_a_directory: bool = False
     is_noted: bool = False
-    """Whether the replicas know of it."""
+    """This says whether the replicas know of it."""
 
 
 class WriteErrors:
@@ -125,10 +125,12 @@ class WriteErrors:
 
     # --- recording ----------------------------------------------------------------------------------------------------
 
-    def add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap = ALL, *, is_heard: bool = False) -> None:
-        """Record a loss.  ``is_heard`` says that the writer gets an error in another way, so no handle has to."""
+    def add(
+        self, obj: int, error: Exception, lost: Iterable[Range] | Gap = ALL, *, is_told_otherwise: bool = False
+    ) -> None:
+        """Record a loss.  If the writer ``is_told_otherwise``, it counts as heard, and no handle fails for it."""
         self._all()
-        self._add(obj, error, lost, is_heard)
+        self._add(obj, error, lost, is_told_otherwise)
 
     def _add(self, obj: int, error: Exception, lost: Iterable[Range] | Gap, is_heard: bool) -> None:
         status = error.status if isinstance(error, StatusError) and error.status in _PASSED_ON else nfsstat3.NFS3ERR_IO
@@ -172,7 +174,7 @@ class WriteErrors:
         return obj in self._all()
 
     def is_on_disk(self, obj: int) -> bool:
-        """Whether the folder's disk has lost writes of a file."""
+        """Return whether the folder's disk has lost writes of a file."""
         return obj in self._all() and Gap.ON_DISK in self._losses[obj].gaps
 
     def on_disk(self) -> list[int]:
@@ -296,7 +298,8 @@ class LossNotes:
         if isinstance(error, LockLost) or (isinstance(error, StatusError) and error.status in _OVERTAKEN):
             return
         loss = _STATUS_OF[errno_for(error)]
-        if not isinstance(error, QunfsError) and await self._set(obj, who, loss, self._author):
+        are_replicas_away = isinstance(error, QunfsError)  # Then an attempt would only hold up the caller again.
+        if not are_replicas_away and await self._set(obj, who, loss, self._author):
             return
         if self._nursery is not None and self._errors.has(obj) and obj not in self._waiting:
             self._waiting.add(obj)
@@ -320,11 +323,12 @@ class LossNotes:
                 log.warning("object %x: the last mount ended before it had stored the file's last writes", obj)
                 await self._set(obj, writer, CUT_SHORT, 0)
         for obj in left:  # Those that have got their note are off the list by now.
-            self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_heard=True)
+            self._errors.add(obj, StatusError(nfsstat3.NFS3ERR_IO), is_told_otherwise=True)
 
     async def take_back(self, obj: int) -> None:
-        """Remove a note that was left here, because all its bytes have arrived after all."""
-        await self._set(obj, self.own[obj], 0, self._author)
+        """Remove the note of a clean file if it was left here, and all the bytes have arrived after all."""
+        if obj in self.own and not self._errors.has(obj):
+            await self._set(obj, self.own[obj], 0, self._author)
 
     async def emptied(self, obj: int, who: Credentials) -> None:
         """Remove anybody's note from a file that was truncated to zero."""
@@ -363,7 +367,7 @@ class LossNotes:
                 errors.forget(obj)
         errors.require_whole(obj)
         if (cached := self._inodes.fresh(obj)) is not None and (status := refusal_for(cached[0].loss, replaces)):
-            tell_refusal(obj, status.name)
+            tell_refusal(obj, status.name)  # The replicas are going to refuse, and only this says why.
 
 
 class Unsaved:

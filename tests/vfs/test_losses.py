@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 import trio
 
-from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, SETATTR3res, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.vfs.errors import StatusError
@@ -236,3 +236,15 @@ async def test_replicas_refuse_the_rename(mount, old, new, flags, is_refused):
     await service.note(SUPERUSER, obj, loss=nfsstat3.NFS3ERR_DQUOT.value)
     status = (await service.rename(SUPERUSER, ROOT, old, ROOT, new, flags)).status
     assert status is (nfsstat3.NFS3ERR_DQUOT if is_refused else nfsstat3.NFS3_OK)
+
+
+async def test_the_note_goes_when_the_next_open_commits_local_bytes(mount, monkeypatch):
+    one = mount(replicated=False)
+    obj, handle = await written(one)
+    with monkeypatch.context() as patches:
+        patches.setattr(one.service, "setattr", AsyncMock(return_value=SETATTR3res(nfsstat3.NFS3ERR_NOSPC)))
+        with pytest.raises(StatusError):
+            await one.io.release(handle)
+    assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
+    assert await one.get(obj)
+    assert not (await one.service.getattr(ALICE, obj)).obj_attributes.loss

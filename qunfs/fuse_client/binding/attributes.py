@@ -42,7 +42,7 @@ Version: TypeAlias = tuple[int, int, int]
 
 
 class Permissions:
-    """Remembers the modes, owners and groups by which the kernel checks callers, until it forgets their objects.
+    """These are the modes, owners and groups by which the kernel checks callers, until it forgets their objects.
 
     The kernel ignores an answer that a write overlaps, unless it answers a SETATTR.  So it may still go by an earlier
     version: for an owner's rights at any time, and for the mode's rights while the file is being written.

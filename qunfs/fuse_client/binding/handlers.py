@@ -242,7 +242,7 @@ class Current(ctypes.Structure):
     locks: int
     hides_callers: int
     armed: int
-    """Whether the next session is to be hooked."""
+    """This says whether the next session is to be hooked."""
     top: int
 
 
@@ -251,7 +251,7 @@ current: Final = Current()
 
 
 class Handlers(pyfuse3.Operations, ABC):
-    """Adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
+    """This class adds the ``on_`` methods to pyfuse3's, for the requests that it passes on in part or not at all."""
 
     def __init__(self, top: int = ROOT) -> None:
         """``top`` is the directory that is mounted."""

@@ -29,10 +29,10 @@ from qunfs.vfs import cheap_lock
 log = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.5
-"""How often the waiting requests are looked at.  /proc is read only for those that still wait at a second look."""
+"""Waiting requests are looked at so often.  /proc is read only for those that still wait at a second look."""
 
 SIGNALLED_S: Final = 3.0
-"""How long a request waits on after a signal that /proc does not show.  The recall of a lease takes less."""
+"""This is how long a request waits on after a signal that /proc does not show.  The recall of a lease takes less."""
 
 NO_THREAD: Final = 0
 """This stands for the thread of a request that no program waits for."""
@@ -54,26 +54,26 @@ _HARMLESS: Final = sum(
         signal.SIGTTOU,
     )
 )
-"""Signals that end no program by default."""
+"""These signals end no program by default."""
 
 _EXITING: Final = 4
-"""PF_EXITING, in the flags of /proc/PID/stat (field 9 of proc(5))."""
+"""This is PF_EXITING, in the flags of /proc/PID/stat (field 9 of proc(5))."""
 
 _FLAGS_AT: Final = 9 - 3
 _EXIT_CODE_AT: Final = 52 - 3
-"""Fields of /proc/PID/stat behind the program's name, which is the second."""
+"""These are fields of /proc/PID/stat behind the program's name, which is the second."""
 
 _GONE: Final = (b"Z", b"X")
-"""States of threads that nobody has waited for yet."""
+"""These are the states of threads that nobody has waited for yet."""
 
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
-"""The requests under way, by the task that handles each."""
+"""These are the requests under way, by the task that handles each."""
 
 _signalled: Final[OrderedDict[int, float]] = OrderedDict()
-"""When the kernel has last interrupted a request of each thread."""
+"""This is when the kernel has last interrupted a request of each thread."""
 
 _listening: Final[dict[int, trio.Event]] = {}
-"""The events that a signal sets, by the serial numbers of their requests."""
+"""These are the events that a signal sets, by the serial numbers of their requests."""
 
 
 def interrupted(serial: int, thread: int) -> None:
@@ -109,7 +109,7 @@ class interruptible:
         self.thread = thread
         self.kernel_tells = kernel_tells
         self.overdue = ""
-        """Which time limit has run out, if any has."""
+        """This is which time limit has run out, if any has."""
         self._task = trio.lowlevel.current_task()
 
     def __enter__(self) -> None:

@@ -26,7 +26,7 @@ _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
 _INVAL_INODE, _INVAL_ENTRY, _STORE = 2, 3, 4
 _EXPIRE_ONLY: Final = 1
 _END_S: Final = 1.0
-"""How long a mount that ends waits for the notifier."""
+"""This is how long a mount that ends waits for the notifier."""
 
 
 def drop_pages(inode: int) -> bytes:
@@ -59,7 +59,7 @@ def _notification(kind: int, body: bytes) -> bytes:
 
 
 class Notifications:
-    """Sends notifications to the kernel.  While no mount is connected, they go nowhere."""
+    """This class sends notifications to the kernel.  While no mount is connected, they go nowhere."""
 
     def __init__(self) -> None:
         self._device: int | None = None

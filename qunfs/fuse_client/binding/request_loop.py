@@ -24,16 +24,16 @@ from qunfs.driver import busy_polling
 from qunfs.driver.run_queue import run_queue
 
 TURN_S: Final = 0.01
-"""How long trio may be kept waiting.  Its timers here are several times as long."""
+"""This is how long trio may be kept waiting.  Its timers here are several times as long."""
 
 IDLE_S: Final = 0.001
-"""How long to wait for a next request before trio does it: programs in a loop make theirs sooner."""
+"""This is how long to wait for a next request before trio does it: programs in a loop make theirs sooner."""
 
 AWAKE_S: Final = 0.0001
 """For so long that wait does not sleep.  Most programs need no more between two requests."""
 
 TICK_S: Final = 0.05
-"""How long a read may find nothing to read."""
+"""This is how long a read may find nothing to read."""
 
 _NEXT_READER: Final = 1
 """One runnable task does not count: pyfuse3's next reader, which was woken when this one gave up the lock."""
@@ -59,7 +59,7 @@ class ReadLock:
 
 
 class Ticks:
-    """Sends signals that interrupt pyfuse3 if it reads a request that has gone.  That read would hold up the process.
+    """Ticks are signals that interrupt pyfuse3 if it reads a request that has gone, which would hold up the process.
 
     The kernel takes a request back when its program is killed, even between the wait and the read.
     A few signals a second come as long as there are requests, and one or two more.
@@ -86,7 +86,7 @@ class Ticks:
 
 
 class RequestWait:
-    """Waits for requests.  The descriptor ``other``, if there is one, has precedence."""
+    """This class waits for requests.  The descriptor ``other``, if there is one, has precedence."""
 
     def __init__(
         self,
