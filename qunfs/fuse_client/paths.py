@@ -189,6 +189,8 @@ class Paths:
         """Have the kernel walk again, once wrong names have expired.  A caller that has not used them then passes."""
         if thread:
             await self._outlast(wrong)
+        elif 0 < (left := max(dentry.until for dentry in wrong) + SLACK_S - self._now()) < 2 * MOVED_S:
+            await trio.sleep(left)  # or the old name of a directory would fail the second attempt too
         self.refused(thread, opens)
         raise pyfuse3.FUSEError(errno.ESTALE)
 

@@ -129,6 +129,18 @@ async def test_no_thread_that_cannot_be_told_from_others_goes_by_a_wrong_name(
     await require()
 
 
+async def test_its_second_attempt_passes_by_the_new_name_of_a_directory(autojump_clock, service, store):
+    dentries, paths = checking(service, store)
+    directory = (await service.mkdir(WHO, ROOT, b"new")).obj
+    give(dentries, b"old", directory)
+    await trio.sleep(2 * BELIEF_S)
+    give(dentries, b"new", directory)
+    with pytest.raises(pyfuse3.FUSEError):
+        await paths.require(WHO, 0, directory)
+    await trio.sleep(0.001)
+    await paths.require(WHO, 0, directory)
+
+
 @pytest.mark.parametrize("thread", [0, THREAD])
 async def test_nor_does_it_take_the_lookup_of_another_for_its_own(thread, service, store):
     obj = (await service.create(WHO, ROOT, b"f", createmode3.GUARDED)).obj
