@@ -570,5 +570,5 @@ class QunfsOperations(Handlers):
         file, thread = self._handles[request.fh].file, request.context.pid
         self._pages.returned(file, thread)
         result = await locking
-        self._pages.goes_on(file, reader_of(thread, request.fh))
+        self._pages.has_locked(file, reader_of(thread, request.fh))
         return result

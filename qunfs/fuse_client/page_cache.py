@@ -16,7 +16,7 @@ import mmap
 import os
 from collections import OrderedDict
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pyfuse3
 import trio
@@ -45,6 +45,7 @@ class KernelCaches(Kernel):
         self._void, self._inodes, self._shared = void, inodes, shared
         self.bypassing: list[tuple[int, int, bytes]] = []
         """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
+        self.generation = 0
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
@@ -54,6 +55,10 @@ class KernelCaches(Kernel):
         if inode.size is None:
             inode.size = Size(0, 0)
         return inode.size
+
+    def disturbed(self, had: Size) -> None:
+        """Note that the kernel hears of a file, and so ignores the answers that it is waiting for."""
+        had.generation = self.generation = self.generation + 1
 
     def is_longer(self, obj: int) -> bool:
         """Return whether local contents have grown without the kernel."""
@@ -95,7 +100,7 @@ class KernelCaches(Kernel):
         if (inode := self._inodes.get(obj)) and (had := inode.size):
             if had.is_uncached:
                 return
-            had.generation += 1
+            self.disturbed(had)
         self._void(obj)
 
     def grew(self, obj: int, /) -> None:
@@ -107,7 +112,7 @@ class KernelCaches(Kernel):
 
     def written(self, obj: int, end: int, /) -> None:
         had = self.size_of(obj)
-        had.generation += 1
+        self.disturbed(had)
         had.given += 1
         if end > had.own:
             had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
@@ -151,6 +156,8 @@ class KernelPages:
         self._kernel, self._files, self.layer = kernel, files, layer
         self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
         """Where the kernel's size may be too great, this has by file and thread what :meth:`goes_on` has noted."""
+        self._locked: OrderedDict[int, int] = OrderedDict()
+        """In these generations the threads last returned from a lock."""
         self.unpaged: set[OpenFile] = set()
         """The kernel has no pages of these local files, so a write that bypasses them has none to drop."""
         self._parts: dict[OpenFile, Part] = {}
@@ -182,9 +189,16 @@ class KernelPages:
             if not self._kernel.answered(file.object, entry.st_size, self._files.find):
                 entry.attr_timeout = 0
         self._has_woken(file, thread)
-        is_taken = self._is_undisturbed(file, thread, None)
+        had = self._kernel.size_of(file.object)
+        is_after_lock = self._locked.get(thread, -1) >= had.generation and not had.drops
+        is_taken = is_after_lock or self._is_undisturbed(file, thread, None)
         self.goes_on(file, thread, entry.st_size if is_taken else None)
         return entry
+
+    def has_locked(self, file: OpenFile, thread: int) -> None:
+        """Note the answer to a lock, which may guard any file.  The thread is yet to ask for their sizes."""
+        self.goes_on(file, thread)
+        remember(self._locked, thread, self._kernel.generation)
 
     def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
         """Note an answer to a thread.  The kernel takes ``size`` when the thread wakes, unless it is disturbed."""
@@ -222,20 +236,22 @@ class KernelPages:
             await self._drop(file)
 
     async def _drop(self, file: OpenFile, *then: bytes) -> None:
-        had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
-        if had.is_uncached and not then:
-            return
-        given = had.given
-        self._kernel.invalidate(file.object)
-        had.drops += 1
-        try:
-            with may_give_up():
-                await to_kernel.send(drop_pages(file.object), *then)
-        finally:
-            had.drops -= 1
-            had.generation += 1
-        self._kernel.invalidate(file.object)
-        had.dropped = max(had.dropped, given)
+        """Drops take turns, so that the second of two finds nothing to drop, and does not outlast the first."""
+        async with nullcontext() if file.replicated is None else file.replicated.dropping:
+            had = Size(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+            if had.is_uncached and not then:
+                return
+            given = had.given
+            self._kernel.invalidate(file.object)
+            had.drops += 1
+            try:
+                with may_give_up():
+                    await to_kernel.send(drop_pages(file.object), *then)
+            finally:
+                had.drops -= 1
+                self._kernel.disturbed(had)
+            self._kernel.invalidate(file.object)
+            had.dropped = max(had.dropped, given)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
 

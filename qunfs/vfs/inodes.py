@@ -62,7 +62,7 @@ class Size:
     own: int = 0
     """The kernel has had this size since before the write at hand.  It is ``least`` without what the mount raised."""
     generation: int = 0
-    """This counts what the kernel hears of the file."""
+    """This numbers the last thing that the kernel has heard of the file, among all that it hears of any."""
     drops: int = 0
     """So many drops of the pages are under way.  The kernel may hear of them at any moment."""
     given: int = 1

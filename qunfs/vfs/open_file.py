@@ -2,13 +2,10 @@
 
 An :class:`OpenFile` exists while a handle or a request uses the object.  It is in one of three states:
 
-=======  =====================================  ==================================================================
 state    what holds                             what leads there
-=======  =====================================  ==================================================================
 clean    The replicas know all writes.          an open; a commit (``settle``); a loss (``drop_writes``)
 dirty    Its size and mtime are the local ones. a write (``note_change``); the refusal of a queued commit
 removed  It exists only here, without commits.  the loss of its last name (``remove``), here or on another client
-=======  =====================================  ==================================================================
 
 A commit that fails leaves the file dirty.  A removed file comes back only if its removal was queued and is refused
 (``doubt``, then ``learn``).  In any state its contents may go from local to replicated, and never back.
@@ -111,6 +108,8 @@ class ReplicatedState:
     """Without ``-o writeback``, the draft of a queued commit is kept until the replicas have taken it."""
     is_provisional: bool = field(default=False, kw_only=True)
     """This says whether the draft's base has appends that were still queued, and may go elsewhere."""
+    dropping: CheapLock = field(default_factory=CheapLock, kw_only=True)
+    """This is held while the kernel drops the pages."""
 
 
 @dataclass(eq=False, slots=True)

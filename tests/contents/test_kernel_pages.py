@@ -132,6 +132,34 @@ async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(
     assert await pages.read(handle, 0, 4096, caller) == b"x"
 
 
+async def test_a_lock_on_another_file_also_shows_that_the_kernel_takes_the_smaller_size(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    pages.has_locked((await one.open(await one.create(b"guard"))).file, 8)
+    await answer_getattr(one, pages, handle.file, 8)
+    await pages.read(handle, 0, 1, 8)
+    await pages.send_mapped(handle.file)
+    assert await pages.read(handle, 0, 4096, 8) == b"x"
+
+
+async def test_two_locks_that_come_together_drop_the_pages_once(mount, nursery, monkeypatch):
+    one, told, dropped = mount(), [], trio.Event()
+    _, reader, pages = await reader_of(one)
+    await pages.read(reader, 0, 4096)
+
+    async def send(*notifications):
+        told.extend(notifications)
+        await dropped.wait()
+
+    monkeypatch.setattr(to_kernel, "send", send)
+    for _ in range(2):
+        nursery.start_soon(pages.refresh, reader.file)
+    await trio.testing.wait_all_tasks_blocked()
+    dropped.set()
+    await trio.testing.wait_all_tasks_blocked()
+    assert told == [drop_pages(reader.file.object)]
+
+
 @pytest.mark.parametrize("cause", ["memory", "reader"])
 async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
     one = mount(lists_unsaved=False)  # its writes would count as the program's, whose thread it shares here
