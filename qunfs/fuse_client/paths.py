@@ -21,7 +21,7 @@ import trio
 from qunfs.base.recent import remember
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
-from qunfs.fuse_client.dentries import MOVED_S, SLACK_S, Dentries
+from qunfs.fuse_client.dentries import JUST_NOW_S, MOVED_S, SLACK_S, Dentries
 from qunfs.fuse_client.purposes import Purpose, call_of, purpose_of
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
@@ -173,6 +173,9 @@ class Paths:
         others = [each for each in others if (each.directory, each.name) != (directory, name)]
         if is_directory(obj):  # once the kernel has moved its only entry, nobody holds the old name
             others = [each for each in others if dentries.has(each)]
+            # Between parents the kernel starts over by itself, but only after ``make_way`` has waited for a second.
+            is_quicker = any(max(each.until, each.found + JUST_NOW_S) > arrival for each in others)
+            others = [each for each in others if is_quicker or each.directory == directory]
         if not others or (retry and retry.opens) or purpose_of(thread) not in (Purpose.RENAMES, Purpose.UNKNOWN):
             return
         if not (lost := await self.wrong_among(others, who)):

@@ -294,6 +294,16 @@ def test_who_may_not_search_the_directories_above(two):
         as_user(USER, use)
 
 
+def test_a_moved_directory_is_moved_back(two):
+    a, b = two
+    (b / "taken").mkdir()
+    (b / "job").mkdir()
+    assert not os.listdir(a / "job")
+    os.rename(b / "job", b / "taken/job")
+    os.rename(a / "taken/job", a / "again")
+    assert sorted(os.listdir(b)) == ["again", "taken"]
+
+
 def test_a_moved_directory_is_listed_while_something_else_is_renamed(two):
     here, there = two
     for name in ("old", "new", "left", "right"):
