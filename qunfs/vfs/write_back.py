@@ -380,7 +380,7 @@ class WriteBack:
             await self.client.flush(self.client.holder.backlog.last_of.get(obj, 0) if obj else None)
 
     async def sync(self) -> None:
-        """Flush the queue.  Raise EIO for unstored for which no call had failed when this one began."""
+        """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
         reported = self._reported
         await self.flush()
         if self.refused != reported:
