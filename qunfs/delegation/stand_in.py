@@ -100,21 +100,21 @@ class StandIn(Client):
         copies = self.tenure.copies
         if not copies.has(directory) or copies.row(directory, entry_key(name)) is not None:
             return False
-        return self._attributes_here(directory, credentials, SEARCH, now) is not None
+        return self.attributes_here(directory, credentials, SEARCH, now) is not None
 
     def contents_here(self, obj: int, credentials: Credentials, now: float) -> tuple[bytes, bytes] | None:
         """The attribute row and the root that :meth:`answer_here` would give to a reader; else None."""
-        row = self._attributes_here(obj, credentials, READ, now)
+        row = self.attributes_here(obj, credentials, READ, now)
         return None if row is None else (row, self.tenure.copies.row(obj, ROOT_ROW) or b"")
 
-    def _attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
-        """Of a copy that may answer a query which needs this permission."""
+    def attributes_here(self, obj: int, credentials: Credentials, access: int, now: float) -> bytes | None:
+        """Return the attribute row of a copy that may answer a query which needs this permission, or none for 0."""
         if not self.tenure.is_valid(now, self.wall_ns) or not self._is_current(obj, now):
             return None
         if credentials not in self._admitted:
             return None
         row = self.tenure.copies.row(obj, ATTRIBUTES_ROW)
-        if row is None or not allows(unpack_attributes(row), credentials, access):
+        if row is None or (access and not allows(unpack_attributes(row), credentials, access)):
             return None
         self.counters["queries answered here"] += 1
         self.tenure.used = now

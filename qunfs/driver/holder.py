@@ -83,6 +83,14 @@ class HoldingClient(QuClient):
         holder.wall_ns = WALL.now()
         return not self.observers and holder.lacks(directory, name, credentials, time.monotonic())
 
+    def attributes_here(self, obj: int, credentials: Credentials) -> bytes | None:
+        """Return an object's attribute row if its copy would answer a GETATTR.  Running that query costs far more."""
+        holder = self.holder
+        holder.wall_ns = WALL.now()
+        if self.observers or self._must_pass_by_trio():
+            return None
+        return holder.attributes_here(obj, credentials, 0, time.monotonic())
+
     def contents_here(self, obj: int, credentials: Credentials) -> tuple[bytes, bytes] | None:
         """A file's attribute row and root, if they are known and may be read."""
         holder = self.holder

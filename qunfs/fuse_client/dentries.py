@@ -117,7 +117,8 @@ class Dentries(KernelNames):
         obj, asked, now = dentry.object, dentry.asked, self._now()
         until = asked + self._timeout
         if self._revalidate:
-            if not is_directory(obj) and any(other.until > now - SLACK_S for other in self.of(obj)[:-1]):
+            others = self.of(obj)[:-1]
+            if others and not is_directory(obj) and any(other.until > now - SLACK_S for other in others):
                 return 0.0
             if asked + KEPT_S > now and self._keeps_lease_for(obj):
                 until = min(until, now + DELEGATED_S)

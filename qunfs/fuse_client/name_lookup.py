@@ -133,6 +133,11 @@ class NameLookup:
     async def _cached(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found | None:
         """Answer from the caches, if need be after a round trip that also serves the next lookups."""
         dentry, ahead, began = self._dentries.at(parent, name), self._directories.ahead, self._inodes.now()
+        if dentry is not None and self._dentries.is_delegated(dentry):  # Only this mount can have changed the name.
+            with suppress(StatusError):
+                attributes, asked = await self._attributes.get(dentry.object, who)
+                if self._dentries.has(dentry) and self._dentries.is_delegated(dentry):
+                    return _Found(attributes, asked, self._inodes.now())
         found = self._from_cache(parent, name, who, thread, began)
         if dentry is not None and self._paths.checks:
             if found is None and self._lacks_only_name(dentry.object, thread):
@@ -179,9 +184,6 @@ class NameLookup:
         attributes, asked = held
         if self._inodes.left(asked) <= 0 and (known.sticky or not _owns(who, attributes)):
             return None
-        dentry = self._dentries.at(parent, name)
-        if dentry is not None and dentry.object == known.object and self._dentries.is_delegated(dentry):
-            return _Found(attributes, asked, self._inodes.now())
         may_answer = not self._revalidate or known.asked >= began or self._may_answer(attributes, known.asked, thread)
         return _Found(attributes, asked, known.asked) if may_answer else None
 

@@ -169,8 +169,8 @@ class Paths:
         """
         dentries, retry = self._dentries, self.retry_of(thread)
         horizon = _horizon(thread, retry, arrival)
-        others = [each for each in dentries.of(obj) if each.used > horizon and not dentries.is_delegated(each)]
-        others = [each for each in others if (each.directory, each.name) != (directory, name)]
+        others = [each for each in dentries.of(obj) if (each.directory, each.name) != (directory, name)]
+        others = [each for each in others if each.used > horizon and not dentries.is_delegated(each)]
         if is_directory(obj):  # once the kernel has moved its only entry, nobody holds the old name
             others = [each for each in others if dentries.has(each)]
             # Between parents the kernel starts over by itself, but only after ``make_way`` has waited for a second.
@@ -198,9 +198,9 @@ class Paths:
         raise pyfuse3.FUSEError(errno.ESTALE)
 
     async def _outlast(self, dentries: Sequence[Dentry], more_s: float = 0.0) -> None:
-        """Only ``nocto`` and a lease that is just ending let the kernel keep a wrong name for longer."""
+        """Wait until the kernel has let go of wrong names, and of all that it kept with them, which may be wrong too."""
         left = max((dentry.used for dentry in dentries), default=-math.inf) - self._now()
-        await trio.sleep(max(0.0, min(left, BELIEF_S) + more_s))
+        await trio.sleep(max(0.0, (BELIEF_S if left > 0 else left) + more_s))
         for dentry in dentries:
             dentry.end_by(self._now())
 

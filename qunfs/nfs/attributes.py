@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from qunfs.nfs.calls import Procedures, changes_of
+from qunfs.nfs.calls import Procedures, changes_of, fattr3_of
 from qunfs.nfs.types import (
     ACCESS3res,
     GETATTR3res,
@@ -12,6 +12,7 @@ from qunfs.nfs.types import (
     SETATTR3res,
     SETXATTRres,
     nfs_fh3,
+    nfsstat3,
     sattr3,
 )
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX
@@ -27,6 +28,8 @@ class AttributeProcedures(Procedures):
 
     async def getattr(self, cred: Credentials, object: nfs_fh3) -> GETATTR3res:
         """GETATTR (RFC 1813, section 3.3.1)."""
+        if row := self._row_here(object, cred):
+            return GETATTR3res(nfsstat3.NFS3_OK, fattr3_of(object, row))
         reply = await self._query(cred, "attr.getattr", object)
         return GETATTR3res(reply.status, reply.attributes(object))
 

@@ -156,6 +156,8 @@ class Procedures:
         """How far away the replicas are."""
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
         """Whether an update of an object waits for write-back.  Others see it late, so no belief is outlasted."""
+        self._row_here: Callable[[int, Credentials], bytes | None] = getattr(core, "attributes_here", lambda *_: None)
+        """This returns the attribute row of an object that is delegated to the core."""
         self._beliefs = Beliefs()
         self._full: dict[int, None] = {}
         """Directories last seen with NEAR_MAX subdirectories or more."""

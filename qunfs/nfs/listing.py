@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any, Final
 
-from qunfs.nfs.calls import Procedures, Reply, not_a_directory, parse_answer, query_call
+from qunfs.nfs.calls import Procedures, Reply, fattr3_of, not_a_directory, parse_answer, query_call
 from qunfs.nfs.types import (
     COOKIE_VERIFIER,
     READDIR3res,
@@ -82,12 +82,15 @@ class ListingProcedures(Procedures):
         self, cred: Credentials, objects: Iterable[int], *, for_update: bool = False
     ) -> dict[int, fattr3 | None]:
         """Attributes of many objects; None of those that are gone.  ``for_update``: see ``Call``."""
-        order = sorted(objects)
+        rows = {obj: None if for_update else self._row_here(obj, cred) for obj in objects}
+        here = {obj: fattr3_of(obj, row) for obj, row in rows.items() if row}
+        order = sorted(rows.keys() - here.keys())
         calls = [query_call(cred, "attr.getattr", obj) for obj in order]
         if for_update:
             calls = [replace(call, for_update=True) for call in calls]
         answers = await self._query_all(calls) if calls else []
-        return {obj: parse_answer(answer.value).attributes(obj) for obj, answer in zip(order, answers, strict=True)}
+        asked = {obj: parse_answer(answer.value).attributes(obj) for obj, answer in zip(order, answers, strict=True)}
+        return here | asked
 
     def batches(self, objects: Iterable[int]) -> list[list[int]]:
         """Objects in parts that :meth:`attributes_of` needs one round trip for."""

@@ -1,4 +1,4 @@
-"""Receipts: a directory remembers its answers to recent NFS calls, for any server that is asked again (file-layer.md).
+"""Receipts: a directory remembers its answers to recent NFS calls, for any server that is asked again (nfs-server.md).
 
 ``once.METHOD`` takes (tag, argument of METHOD).  If the directory has a receipt for that user and tag, it gives the
 first answer and has no effect.  A refusal leaves no receipt: it had no effect, so the call may as well run again.

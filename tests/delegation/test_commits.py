@@ -13,7 +13,7 @@ import trio.testing
 from qunfs.blocks.draft import Draft, Version
 from qunfs.blocks.vault import Batch, Vault
 from qunfs.delegation.holder import Mode
-from qunfs.nfs.calls import changes_of, parse_answer, query_call
+from qunfs.nfs.calls import changes_of, fattr3_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
@@ -358,6 +358,20 @@ def test_a_copy_gives_its_root_only_where_it_would_answer(stage, holder) -> None
     assert (here(), here(NEIGHBOUR)) == (root_of(b"one"), None)
     holder.do(chmod(FILE, 0o200))
     assert here() is None
+    holder.do(chmod(FILE, 0o600))
+    holder.is_stopped = True
+    assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok
+    assert here() is None
+
+
+def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -> None:
+    def here(who=USER):
+        return holder.client.attributes_here(FILE, who, 0, holder.now())
+
+    gather(holder, FILE, b"one")
+    assert (fattr3_of(FILE, here()).size, here(NEIGHBOUR)) == (3, None)
+    holder.do(chmod(FILE, 0))
+    assert fattr3_of(FILE, here()).mode == 0
     holder.do(chmod(FILE, 0o600))
     holder.is_stopped = True
     assert stage.other.do(writing(stage.other, FILE, b"theirs")).ok

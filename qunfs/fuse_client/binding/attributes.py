@@ -108,8 +108,8 @@ def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: flo
     entry.st_nlink = nlink
     entry.st_uid = uid
     entry.st_gid = gid
-    major, minor = rdev
-    entry.st_rdev = os.makedev(major & _MAJOR_MASK, minor & _MINOR_MASK)
+    if rdev != (0, 0):
+        entry.st_rdev = os.makedev(rdev[0] & _MAJOR_MASK, rdev[1] & _MINOR_MASK)
     entry.st_size = size
     entry.st_blksize = PREFERRED_BYTES
     entry.st_blocks = -(-used // BLOCK_BYTES)
