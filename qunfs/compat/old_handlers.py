@@ -21,8 +21,8 @@ from qunfs.fuse_client.binding import interrupts
 from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT, unknown_entry, void_in_kernel
 from qunfs.fuse_client.binding.handlers import FORBIDDEN, P, T, fuse_error, handler
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owner_of_new
-from qunfs.fuse_client.dentries import JUST_NOW_S
 from qunfs.fuse_client.directories import Directories, OpenDirectory
+from qunfs.fuse_client.kernel_names import JUST_NOW_S
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import (

@@ -305,7 +305,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         "cache": property(lambda files: files.inodes),
         "directory_removed": _hold_anew,
         "removed_directory": lambda files, obj: (
-            files.find(obj).known if is_directory(obj) and files.is_held(obj) else None
+            files.find(obj).known if is_directory(obj) and obj in files._held else None
         ),
         "forget_directory": lambda files, obj: files.forgotten(obj) if is_directory(obj) else None,
         "gathering": property(lambda files: files.write_back),

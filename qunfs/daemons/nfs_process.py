@@ -55,7 +55,8 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.folder import ContentStore, FolderInUse
-from qunfs.vfs.replication import outbox_of, replicating
+from qunfs.vfs.replication import replicating
+from qunfs.vfs.roots import outbox_of
 from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger("qunfs.nfs")

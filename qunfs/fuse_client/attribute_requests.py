@@ -17,7 +17,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, nfsstat3, sattr3, time_how
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.errors import GONE, StatusError
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import Files, mode_once_written
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.namespace import Namespace
@@ -180,9 +180,7 @@ class AttributeWriter:
                 self._files.learn(wcc.after, asked)
                 if status is nfsstat3.NFS3ERR_PERM:  # user 0 is squashed, so its writes clear them too
                     return
-                if status in GONE:
-                    self._files.removed_elsewhere(file)
-                elif status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                if status is not nfsstat3.NFS3ERR_NOT_SYNC and not self._files.outlives(file, status):
                     self._files.check(status, file.object)
                 elif wcc.after is None:
                     await self._layer.contents.fetch(file, handle.credentials)
@@ -240,14 +238,8 @@ def set_removed(file: OpenFile, new: sattr3, credentials: Credentials, now_ns: i
         mode=old.mode if new.mode is None else new.mode,
         uid=old.uid if new.uid is None else new.uid,
         gid=old.gid if new.gid is None else new.gid,
-        atime=_time(new.atime, old.atime, now_ns),
-        mtime=_time(new.mtime, old.mtime, now_ns),
+        atime=old.atime if new.atime is None else now_ns if isinstance(new.atime, time_how) else new.atime,
+        mtime=old.mtime if new.mtime is None else now_ns if isinstance(new.mtime, time_how) else new.mtime,
         ctime=max(old.ctime + 1, now_ns),
     )
     file.set_attributes(changed, has_mtime=new.mtime is not None)
-
-
-def _time(new: int | time_how | None, old: int, now_ns: int) -> int:
-    if new is None:
-        return old
-    return now_ns if isinstance(new, time_how) else new

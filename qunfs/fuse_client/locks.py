@@ -10,7 +10,7 @@ import pyfuse3
 import trio
 
 from qunfs.fuse_client.binding.handlers import Conflict, LockRequest
-from qunfs.fuse_client.dentries import Dentries
+from qunfs.fuse_client.kernel_names import Dentries
 from qunfs.fuse_client.purposes import call_of
 from qunfs.locks.errors import Deadlock
 from qunfs.locks.ranges import END, Kind, Lock

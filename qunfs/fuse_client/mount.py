@@ -32,7 +32,8 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.belonging import open_folder
 from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.locking import running_locker, seat_of_mount
-from qunfs.vfs.replication import BlockAccess, outbox_of, replicating
+from qunfs.vfs.replication import BlockAccess, replicating
+from qunfs.vfs.roots import outbox_of
 from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger(__name__)

@@ -20,9 +20,8 @@ from qunfs.fuse_client.attribute_requests import AttributeReader
 from qunfs.fuse_client.binding.handlers import handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
 from qunfs.fuse_client.callers import SUPERUSER
-from qunfs.fuse_client.dentries import KEPT_S, Dentries
 from qunfs.fuse_client.directories import Directories
-from qunfs.fuse_client.paths import Paths
+from qunfs.fuse_client.kernel_names import KEPT_S, Dentries, Paths
 from qunfs.fuse_client.prefetch import DOTS
 from qunfs.fuse_client.purposes import (
     Purpose,
@@ -30,7 +29,6 @@ from qunfs.fuse_client.purposes import (
     has_o_trunc,
     is_of_new_name,
     is_on_the_way,
-    is_opening,
     purpose_of,
 )
 from qunfs.nfs.beliefs import BELIEVED_TYPES
@@ -315,7 +313,7 @@ class Opener:
         """
         file, entry = self._files.find(inode), None
         matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
-        if file is not None and (doubts := self._paths.doubts(thread, inode, own=inode)) and is_opening(thread):
+        if file is not None and (doubts := self._paths.doubts(thread, inode, own=inode)) and has_o_trunc(thread, True):
             guards = matters and any(dentry.object == inode for dentry in doubts)
             try:
                 entry = await set_size(file.known.ctime if guards else None)

@@ -13,8 +13,7 @@ import pyfuse3
 from qunfs.fuse_client.attribute_requests import AttributeReader, required
 from qunfs.fuse_client.binding.attributes import TYPE_OF_FORMAT
 from qunfs.fuse_client.callers import owner_of_new
-from qunfs.fuse_client.dentries import Dentries
-from qunfs.fuse_client.paths import Job, Paths, together
+from qunfs.fuse_client.kernel_names import Dentries, Job, Paths, together
 from qunfs.fuse_client.prefetch import Removals
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3

@@ -3,7 +3,7 @@
 The handlers pass the work on:
 
 * ``name_lookup``: a name becomes an object, or an open file
-* ``dentries``, ``paths``: which names the kernel has, and whether they still hold
+* ``kernel_names``: which names the kernel has, and whether they still hold
 * ``namespace_updates``: names are created, removed and renamed
 * ``attribute_requests``, ``directories``, ``locks``: attributes, listings and locks
 * ``page_cache``, ``qunfs.vfs.layer``: open files and their contents
@@ -58,13 +58,12 @@ from qunfs.fuse_client.callers import (
     to_rename,
     to_set,
 )
-from qunfs.fuse_client.dentries import Dentries
 from qunfs.fuse_client.directories import Directories, OpenDirectory
+from qunfs.fuse_client.kernel_names import Dentries, Paths, retried
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import NameLookup, Opener
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
 from qunfs.fuse_client.page_cache import KernelCaches, KernelPages, reader_of
-from qunfs.fuse_client.paths import Paths, retried
 from qunfs.fuse_client.prefetch import DOTS
 from qunfs.locks.locker import Locker
 from qunfs.nfs.service import MetadataService

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeGuard
 import trio
 
 from qunfs.base.recent import remember
-from qunfs.fuse_client.paths import Paths, together
+from qunfs.fuse_client.kernel_names import Paths, together
 from qunfs.fuse_client.purposes import Purpose, purpose_of
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService

@@ -66,8 +66,6 @@ _PURPOSES: Final = {
     for number in numbers
 }
 
-_OPENS: Final = {"x86_64": (b"2", b"85", b"257", b"437"), "aarch64": (b"56", b"437")}.get(os.uname().machine, ())
-"""These are open, creat, openat and openat2."""
 _LOOKS_MAX: Final = 8
 """The mount looks so often at a thread that has sent its request and is yet to fall asleep."""
 
@@ -95,23 +93,13 @@ def purpose_of(thread: int, proc: str = "/proc") -> Purpose:
     return Purpose.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else purpose
 
 
-def _awaited_call(thread: int) -> list[bytes]:
-    for _ in range(_LOOKS_MAX):
-        call = read_proc(f"/proc/{thread}/syscall")
-        if not call.startswith(b"running"):
-            break
-        os.sched_yield()
-    return call.split(b" ")
-
-
-def is_opening(thread: int) -> bool:
-    """Return whether a thread is seen to wait in an open."""
-    return _awaited_call(thread)[0] in _OPENS
-
-
 def has_o_trunc(thread: int, writes: bool) -> bool | None:
     """Return whether a thread's open has O_TRUNC, or None if the open writes and /proc does not show it."""
-    call = _awaited_call(thread)
+    for _ in range(_LOOKS_MAX):
+        call = read_proc(f"/proc/{thread}/syscall").split(b" ")
+        if not call[0].startswith(b"running"):
+            break
+        os.sched_yield()
     if _PURPOSES.get(call[0]) is Purpose.OPENS:
         return bool(int(call[_FLAGS_AT], 16) & os.O_TRUNC)
     return None if writes else False

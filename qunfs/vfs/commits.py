@@ -68,10 +68,6 @@ class Contents(ABC):
         """Have a disk do fallocate(2), which counts as a write.  Return False if no disk has the contents."""
 
     @abstractmethod
-    async def prepare_write(self, file: OpenFile, size: int) -> None:
-        """Do all that a write of so many bytes has to wait for.  The file's lock is not held."""
-
-    @abstractmethod
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
         """Change bytes, and so make the file dirty.  With ``appends`` they go to the end, whatever the offset.
 
@@ -100,13 +96,14 @@ class Contents(ABC):
         """Return whether others may have changed the contents since they were last asked for."""
         return False
 
-    async def refresh(self, _file: OpenFile, _who: Credentials, /) -> None:
+    async def refresh(self, _file: OpenFile, _who: Credentials, /) -> None:  # noqa: B027 - optional
         """Follow what others have written.  If they have removed an open file, it lives on here."""
-        return
 
-    async def catch_up(self, _file: OpenFile, /) -> None:
+    async def catch_up(self, _file: OpenFile, /) -> None:  # noqa: B027 - optional
         """Have the bytes that a file's attributes promise, and all of them in their final place."""
-        return
+
+    async def prepare_write(self, _file: OpenFile, _size: int, /) -> None:  # noqa: B027 - optional
+        """Make room in memory and at the block servers for a write.  The file's lock is not held."""
 
     def take_back_queued(self, _file: OpenFile, /) -> bool:
         """The replicas have refused a queued commit.  Return whether its writes were kept, and are dirty again."""

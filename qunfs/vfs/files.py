@@ -302,9 +302,6 @@ class Files:
         self.removed(obj, attributes)
         return file
 
-    def is_held(self, obj: int) -> bool:
-        return obj in self._held
-
     def forgotten(self, obj: int) -> None:
         """The kernel has dropped an inode."""
         held = self._held.pop(obj, None)

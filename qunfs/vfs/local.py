@@ -200,9 +200,6 @@ class LocalContents(Contents):
             raise OSError(code, os.strerror(code))
         return True
 
-    async def prepare_write(self, file: OpenFile, size: int) -> None:
-        """There is nothing to wait for."""
-
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
         file, size = handle.file, len(data)
         self._files.require_here(file, to_change=True)

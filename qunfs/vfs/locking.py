@@ -264,28 +264,18 @@ async def _shielded_nursery(task_status: trio.TaskStatus[trio.Nursery]) -> None:
 
 
 class _Signal:
-    """A signal makes its event only when somebody waits, since most are set before that."""
-
-    __slots__ = ("_event", "_is_set")
+    """A signal is an event that can be awaited for a limited time."""
 
     def __init__(self) -> None:
-        self._is_set = False
-        self._event: trio.Event | None = None
+        self._event = trio.Event()
 
     def set(self) -> None:
-        self._is_set = True
-        if self._event is not None:
-            self._event.set()
+        self._event.set()
 
     async def wait(self, seconds: float) -> bool:
-        if self._is_set:
-            await trio.lowlevel.checkpoint()
-        else:
-            if self._event is None:
-                self._event = trio.Event()
-            with trio.move_on_after(seconds):
-                await self._event.wait()
-        return self._is_set
+        with trio.move_on_after(seconds):
+            await self._event.wait()
+        return self._event.is_set()
 
 
 class TrioRuntime:

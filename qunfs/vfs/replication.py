@@ -1,7 +1,6 @@
 """The way to the blocks, which a mount or an NFS server needs for replicated contents."""
 
 import contextlib
-import math
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +12,6 @@ from qunfs.blocks.cache import DISK_BYTES, BlockCache
 from qunfs.blocks.sealing import Seal
 from qunfs.blocks.vault import Gauge, Servers, Vault
 from qunfs.cluster.times import DEFAULT_TIMES
-from qunfs.driver.holder import HoldingClient
 from qunfs.driver.nurseries import background
 from qunfs.vfs.write_back import Outbox
 from qunfs.vfs.write_errors import Unsaved
@@ -49,14 +47,6 @@ class Replication:
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
     gauge: Gauge | None = None
     unsaved: Unsaved | None = None
-
-
-def outbox_of(client: HoldingClient | None, access: BlockAccess | None) -> Outbox | None:
-    """Return an outbox, or None if contents are local or nothing is ever queued."""
-    if client is None or access is None:
-        return None
-    space = (lambda: math.inf) if access.gauge is None else access.gauge.space
-    return Outbox(client, Vault(access.servers, access.seal), space, access.grace_s)  # it outlasts the mount's cache
 
 
 @contextlib.asynccontextmanager

@@ -9,7 +9,6 @@ import contextlib
 import logging
 import math
 import os
-import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from functools import partial
@@ -18,26 +17,22 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.vault import Vault
+from qunfs.blocks.vault import Servers
 from qunfs.delegation.backlog import Entry
 from qunfs.delegation.commits import NEVER, oldest_stamp, stamped
 from qunfs.delegation.holder import Mode
 from qunfs.delegation.sender import DRAIN_S
 from qunfs.driver.holder import HoldingClient
 from qunfs.driver.wall_clock import WALL
-from qunfs.nfs.calls import changes_of, fattr3_of
-from qunfs.nfs.contents import CONTENTSres, new_root
+from qunfs.nfs.calls import fattr3_of
+from qunfs.nfs.contents import CONTENTSres
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.objects.codes import REPLICATED
+from qunfs.nfs.types import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_file
-from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.lease import belongs_to
-from qunfs.protocol.model.operation import Answer, Call, Credentials, Operation
-from qunfs.protocol.model.packing import pack
-from qunfs.vfs import pauses
+from qunfs.protocol.model.operation import Answer, Call, Credentials
 from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.journal import NAME, JournalFile
@@ -73,11 +68,16 @@ class Outbox:
     """An outbox stores the blocks of queued commits.  :meth:`run` must go on for as long as the queue is sent."""
 
     def __init__(
-        self, client: HoldingClient, vault: Vault, space: Callable[[], float], grace_s: Callable[[], float]
+        self,
+        client: HoldingClient,
+        servers: Servers,
+        space: Callable[[], float],
+        grace_s: Callable[[], float],
+        repeat: Callable[[Entry, int], Awaitable[None]],
     ) -> None:
+        """``repeat`` makes a new commit of a queued append that others have overtaken."""
         self._client, self._holder = client, client.holder
-        self._servers, self._space, self._grace_s = vault.servers, space, grace_s
-        self._repeating = Repeating(client, vault)
+        self._servers, self._space, self._grace_s, self._repeat_at = servers, space, grace_s, repeat
         self._allowed: float = _CARRIED_MIN
         """The block servers take so many bytes well within a recall, judging by the last time."""
         self.unstored: Final[dict[int, tuple[Credentials, Exception]]] = {}
@@ -144,7 +144,7 @@ class Outbox:
 
     async def _repeat(self, entry: Entry) -> None:
         try:
-            await self._repeating.repeat(entry, WALL.now())
+            await self._repeat_at(entry, WALL.now())
         except FAILURES as error:
             entry.is_overtaken = False
             self._give_up(entry, error)
@@ -203,75 +203,6 @@ class Queuing:
         raise NotQueued
 
 
-async def ask_for_root(service: MetadataService, obj: int, who: Credentials) -> CONTENTSres:
-    """Ask for a root, in the owner's name if need be: a descriptor outlasts a chmod, and writers need old blocks."""
-    result = await service.contents(who, obj)
-    seen = result.obj_attributes
-    if result.status is nfsstat3.NFS3ERR_ACCES and seen is not None:
-        with contextlib.suppress(OperationRefused):  # this client may not act for the owner
-            return await service.contents(Credentials(seen.uid, seen.gid), obj)
-    return result
-
-
-class _Ahead:
-    """An update core whose calls pass the queue."""
-
-    def __init__(self, client: HoldingClient) -> None:
-        self._client = client
-
-    async def update(self, call: Call) -> bytes:
-        answer: bytes = await self._client.ahead(call)
-        return answer
-
-    async def query(self, *calls: Call) -> list[Answer]:
-        return [answer for call in calls for answer in await self._client.ahead(call)]
-
-
-class Repeating:
-    """This class puts an overtaken queued append at the file's present end.  The append stays first in the queue.
-
-    Only a refusal leads here, and the new commit is journaled and sent like any other.  So an append arrives once.
-    """
-
-    def __init__(self, client: HoldingClient, vault: Vault) -> None:
-        self._holder, self._vault = client.holder, vault
-        self._service = MetadataService(_Ahead(client), 1, secrets.randbits)  # it makes no ids
-        self._number, self._lost, self._began = -1, 0, 0.0
-        """These are the entry at hand, the attempts that it had lost before the last, and when that one began."""
-
-    async def repeat(self, entry: Entry, now_ns: int) -> None:
-        """Replace the first entry by one that is held for its blocks.  Raises OSError and QunfsError."""
-        old, backlog = entry.member, self._holder.backlog
-        self._lost = self._lost + 1 if self._number == backlog.done else 0
-        self._number = backlog.done
-        if self._lost >= pauses.ATTEMPTS:
-            raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
-        attempt_s = trio.current_time() - self._began
-        await pauses.after_losing(self._service, old.credentials, old.home, self._lost, attempt_s)
-        self._began = trio.current_time()
-        status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
-        if status is not nfsstat3.NFS3_OK or attributes is None:
-            raise StatusError(status)
-        draft = Draft(self._vault)
-        draft.begin_at(Version(root, attributes.size))
-        draft.append(self._vault.seal.open(entry.appended))
-        version, batch = await draft.seal()
-        changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
-        argument = pack((changes, None, *draft.base, *new_root(draft.more_holes, version.root, now_ns)))
-        new = Operation(
-            old.objects,
-            old.types,
-            old.method,
-            old.version,
-            argument,
-            old.credentials,
-            now_ns,
-            old.home,
-            lease=old.lease,
-        )
-        backlog.repeat(new, batch.sealed)
-
-
 class WriteBack:
     """The queue of a mount whose client holds delegations.  Without such a client nothing is ever queued."""
 
@@ -286,7 +217,8 @@ class WriteBack:
             client.holder.sender.on_lost_writes = self._lost_at_start.append
         self.joins_changes: Final = mode is Mode.WRITE_THROUGH
         """This says whether only the changes of open files are queued, until they are closed."""
-        self._reported = 0
+        self.told = 0
+        """An fsync has failed for so many of the refused updates."""
         left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
         """The last mount's removals and renames have these objects.  They may be sent before :meth:`recover` runs."""
@@ -295,11 +227,6 @@ class WriteBack:
     def refused(self) -> int:
         """Return how many acknowledged updates did not take effect as they were."""
         return 0 if self.client is None else self.client.holder.sender.refused
-
-    @property
-    def untold(self) -> int:
-        """Return how many refused updates no fsync has failed for."""
-        return self.refused - self._reported
 
     @property
     def spared(self) -> Collection[int]:
@@ -381,10 +308,10 @@ class WriteBack:
 
     async def sync(self) -> None:
         """Flush the queue.  Raise EIO for refusals for which no call had failed when this one began."""
-        reported = self._reported
+        reported = self.told
         await self.flush()
         if self.refused != reported:
-            self._reported = self.refused
+            self.told = self.refused
             raise StatusError(nfsstat3.NFS3ERR_IO)
 
     async def for_good(self, obj: int, update: Callable[[], Awaitable[T]]) -> T:
@@ -448,7 +375,7 @@ async def writing_back(
             await client.resign()
         storing.cancel()
         is_kept = journal.close(backlog.close())
-        leave_refused(folder, write_back.untold + (0 if is_kept else len(backlog.entries)))
+        leave_refused(folder, write_back.refused - write_back.told + (0 if is_kept else len(backlog.entries)))
         if backlog.entries and is_kept:
             log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), folder)
         elif backlog.entries:

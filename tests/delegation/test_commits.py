@@ -19,8 +19,9 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import BytesLost
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs import pauses, write_back
+from qunfs.vfs import roots, write_back
 from qunfs.vfs.errors import StatusError
+from qunfs.vfs.replication import BlockAccess
 from qunfs.vfs.write_back import WriteBack
 from tests.contents.conftest import SEAL, Blocks
 from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
@@ -42,6 +43,11 @@ def blocks() -> Blocks:
     return Blocks()
 
 
+def outbox(client, blocks, space, grace_s=float):
+    gauge = SimpleNamespace(space=lambda: space)
+    return roots.outbox_of(client, BlockAccess(blocks, SEAL, lambda: None, grace_s=grace_s, gauge=gauge))
+
+
 @pytest.fixture
 def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
     """Runs an outbox for a moment."""
@@ -56,7 +62,7 @@ def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
             return actor.end(ticket).result
 
         client = SimpleNamespace(holder=actor.client, wake=actor.go_on, ahead=ahead)
-        box = boxes.setdefault(actor, write_back.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, lambda: DAY_S))
+        box = boxes.setdefault(actor, outbox(client, blocks, 1e12, lambda: DAY_S))
         await box.run(trio.move_on_after(0.1), 0)
 
     return run
@@ -280,7 +286,7 @@ async def test_an_append_that_cannot_be_repeated_is_reported(holder, blocks, sto
 
 
 async def test_an_append_that_keeps_losing_asks_for_a_pause_and_ends(stage, holder, blocks, store, monkeypatch) -> None:
-    monkeypatch.setattr(pauses, "ATTEMPTS", 5)
+    monkeypatch.setattr(roots, "ATTEMPTS", 5)
     successor, put = await overtaken(holder, blocks), blocks.put
 
     async def beside_another(some: dict) -> None:
@@ -323,7 +329,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
         holder.end(ticket)
 
     client, backlog = SimpleNamespace(holder=holder.client, flush=flush), holder.client.backlog
-    box = write_back.Outbox(client, Vault(blocks, SEAL), lambda: 1e12, float)
+    box = outbox(client, blocks, 1e12)
     queue, size = WriteBack(client, Mode.ASYNC, box), (256 << 10) - 1 if bound == "bytes" else 0
     queue.lease_on = lambda _: holder.lease
     gather(holder, NEW, b"one")
@@ -380,7 +386,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = Vault(blocks, SEAL)
-    vault.unstored = write_back.Outbox(SimpleNamespace(holder=holder.client), vault, float, float).find
+    vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
     stored, queued = Batch(vault), Batch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
@@ -395,5 +401,5 @@ async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder,
     [(9, 1e9, True), (write_back.CARRIED_MAX, 1e9, False), (9, 1e7, False), (9, math.inf, False)],
 )
 def test_only_small_commits_are_queued_and_only_with_space_to_spare(holder, blocks, size, space, fits) -> None:
-    box = write_back.Outbox(SimpleNamespace(holder=holder.client), Vault(blocks, SEAL), lambda: space, float)
+    box = outbox(SimpleNamespace(holder=holder.client), blocks, space)
     assert box.has_room(size) is fits

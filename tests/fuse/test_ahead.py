@@ -18,7 +18,7 @@ import trio.testing
 
 from qunfs.fuse_client import operations, prefetch, purposes
 from qunfs.fuse_client.binding import interrupts
-from qunfs.fuse_client.paths import together
+from qunfs.fuse_client.kernel_names import together
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows

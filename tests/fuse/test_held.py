@@ -100,5 +100,5 @@ def test_only_so_many_are_kept(tmp_path, monkeypatch):
     for obj in objects:
         os.close(store.create(obj))
         files.hold(obj, fattr3(ftype3.NF3REG, 0o644, 0, 0, 0, 0, 0, (0, 0), 1, obj, 0, 0, 0, store.identity, 0))
-    assert [store.has(obj) for obj in objects] == [files.is_held(obj) for obj in objects] == [False, True, True]
+    assert [store.has(obj) for obj in objects] == [obj in files._held for obj in objects] == [False, True, True]
     store.close()

@@ -258,3 +258,15 @@ def test_a_directory_keeps_its_place_while_this_mount_renames_it(two):
         for task in tasks:
             task.result()
     assert seen <= {str(here / "old"), str(here / "new")}
+
+
+def test_a_link_goes_by_both_of_two_names_that_were_just_kept(two):
+    here, there = two
+    for round_ in range(3):
+        x, y = f"x{round_}", f"y{round_}"
+        for name in (x, y):
+            (there / name).write_bytes(b"")
+        found = [(here / name).stat().st_ino for name in (x, y)]
+        os.rename(there / y, there / x)
+        os.link(here / x, here / y)
+        assert (there / y).stat().st_ino == found[1]

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.fuse_client.dentries import JUST_NOW_S, Dentries
+from qunfs.fuse_client.kernel_names import JUST_NOW_S, Dentries
 from qunfs.fuse_client.name_lookup import LastLookup
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.write_back import WriteBack

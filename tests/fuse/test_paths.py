@@ -10,9 +10,8 @@ import pyfuse3
 import pytest
 import trio
 
-from qunfs.fuse_client.dentries import SLACK_S, Dentries
+from qunfs.fuse_client.kernel_names import SLACK_S, Dentries, Paths
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.fuse_client.paths import Paths
 from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, ftype3, sattr3

@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 _FUSE_DEV_IOC_CLONE: Final = 0x8004E500
 _INVAL_INODE, _INVAL_ENTRY, _STORE = 2, 3, 4
 _EXPIRE_ONLY: Final = 1
+CAN_EXPIRE: Final = KERNEL_RELEASE >= (6, 2)
+"""Older kernels take :func:`expire_name` for :func:`drop_name`."""
 _END_S: Final = 1.0
 """This is how long a mount that ends waits for the notifier."""
 
@@ -42,11 +44,6 @@ def drop_name(directory: int, name: bytes) -> bytes:
 def expire_name(directory: int, name: bytes) -> bytes:
     """Return the notification after which a name is looked up again.  If it still holds, nothing is detached."""
     return _notification(_INVAL_ENTRY, struct.pack("=QII", directory, len(name), _EXPIRE_ONLY) + name + b"\0")
-
-
-def can_expire() -> bool:
-    """Return whether the kernel knows :func:`expire_name`.  Older ones take it for :func:`drop_name`."""
-    return KERNEL_RELEASE >= (6, 2)
 
 
 def store(inode: int, offset: int, data: bytes) -> bytes:

@@ -4,7 +4,7 @@ from qunfs.blocks import pieces, tree
 from qunfs.blocks.patch import runs_of
 from qunfs.delegation import stand_in
 from qunfs.objects import contents, naming, notes, rename
-from qunfs.vfs import pauses
+from qunfs.vfs import roots
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -59,7 +59,7 @@ def writers_never_pause() -> None:
     async def go_on(*_arguments: object) -> None:
         pass
 
-    replace(pauses.after_winning, go_on)
+    replace(roots.after_winning, go_on)
 
 
 @mutant("a tree ends with its file", WHERE, "tests/contents/test_drafts.py::test_a_draft_is_like_an_array_of_bytes")
