@@ -131,8 +131,8 @@ class NameLookup:
     async def _cached(self, parent: int, name: bytes, who: Credentials, thread: int) -> _Found | None:
         """Answer from the caches, if need be after a round trip that also serves the next lookups."""
         dentry, ahead, began = self._dentries.at(parent, name), self._directories.ahead, self._inodes.now()
-        if dentry is not None and self._dentries.is_delegated(dentry):  # Only this mount can have changed the name.
-            with suppress(StatusError):
+        if dentry and self._dentries.is_delegated(dentry) and self._names.object_at(parent, name) == dentry.object:
+            with suppress(StatusError):  # Only this mount can have changed the name, and the name cache would know.
                 attributes, asked = await self._attributes.get(dentry.object, who)
                 if self._dentries.has(dentry) and self._dentries.is_delegated(dentry):
                     return _Found(attributes, asked, self._inodes.now())

@@ -16,6 +16,7 @@ from qunfs.nfs.beliefs import BELIEF_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, ftype3, sattr3
 from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.files import Files
 from qunfs.vfs.folder import ContentStore
@@ -173,3 +174,38 @@ async def test_only_an_empty_file_outlives_its_removal_even_if_an_older_version_
     await service.remove(WHO, ROOT, b"f")
     assert await operations.paths.outlives(retry, entry.st_ino, CONTEXT) == (size == 0)
     await operations.release(opened.fh)
+
+
+@pytest.mark.parametrize("case", ["overtaken", "given up"])
+async def test_a_delegated_object_is_not_found_by_a_name_that_this_mount_took_away(service, store, monkeypatch, case):
+    mount, lookup, rename = QunfsOperations(service, store), service.lookup, service.rename
+    for method in ("lease", "lease_on"):
+        monkeypatch.setattr(mount._files.write_back, method, lambda *_: b"lease")
+
+    async def overtaken(*arguments):
+        monkeypatch.setattr(service, "lookup", lookup)
+        found = await lookup(*arguments)
+        await mount.rename(ROOT, b"old", ROOT, b"new", 0, CONTEXT)
+        return found
+
+    async def given_up(*arguments, **more):
+        await rename(*arguments, **more)
+        raise OperationGivenUp
+
+    await service.create(WHO, ROOT, b"old", GUARDED, sattr3())
+    await mount.on_lookup(ROOT, b"old", CONTEXT)
+    if case == "overtaken":
+        monkeypatch.setattr(service, "lookup", overtaken)
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+    else:
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+        with pytest.raises(pyfuse3.FUSEError):  # A refusal makes the name cache forget the name.
+            await mount.rename(ROOT, b"old", ROOT, b"x" * 256, 0, CONTEXT)
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+        monkeypatch.setattr(service, "rename", given_up)
+        with pytest.raises(pyfuse3.FUSEError):
+            await mount.rename(ROOT, b"old", ROOT, b"new", 0, CONTEXT)
+    assert (await lookup(WHO, ROOT, b"new")).object
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await mount.on_lookup(ROOT, b"old", CONTEXT)
+    assert raised.value.errno == errno.ENOENT
