@@ -174,7 +174,7 @@ class FileLayer:
         """Look for the contents; truncate(1) opens damaged ones as well, and only writes and reads fail then."""
         try:
             await self.contents.load(file)
-            if not file.dirty:
+            if not file.dirty and file.local.fd is not None:  # Otherwise the file has moved on without those bytes.
                 self._errors.make_up(file.object, Gap.UNCOMMITTED)
                 await self.notes.take_back(file.object)
         except StatusError:

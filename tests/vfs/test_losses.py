@@ -248,3 +248,19 @@ async def test_the_note_goes_when_the_next_open_commits_local_bytes(mount, monke
     assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
     assert await one.get(obj)
     assert not (await one.service.getattr(ALICE, obj)).obj_attributes.loss
+
+
+async def test_the_note_stays_when_another_mount_has_taken_the_empty_file_over(mount, monkeypatch):
+    one, other = mount(replicated=False), mount(replicated=False)
+    obj = await one.create()
+    await one.put(obj, b"old")
+    handle = await one.open(obj, os.O_WRONLY | os.O_TRUNC)
+    await one.write(handle, 0, b"new")
+    with monkeypatch.context() as patches:
+        patches.setattr(one.service, "setattr", AsyncMock(return_value=SETATTR3res(nfsstat3.NFS3ERR_NOSPC)))
+        with pytest.raises(StatusError):
+            await one.io.release(handle)
+    await other.io.release(await other.open(obj, os.O_WRONLY | os.O_APPEND))
+    assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
+    assert await one.get(obj) == b""
+    assert (await one.service.getattr(ALICE, obj)).obj_attributes.loss
