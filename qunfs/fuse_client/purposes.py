@@ -55,9 +55,6 @@ _CALLS: Final = {
     # mkdir(at), mknod(at), link(at), symlink(at), bind
     ("x86_64", Purpose.CLAIMS): (83, 258, 133, 259, 86, 265, 88, 266, 49),
     ("aarch64", Purpose.CLAIMS): (34, 33, 37, 36, 200),
-    # openat
-    ("x86_64", Purpose.OPENS): (257,),
-    ("aarch64", Purpose.OPENS): (56,),
 }
 _PURPOSES: Final = {
     b"%d" % number: purpose
@@ -69,8 +66,9 @@ _PURPOSES: Final = {
 _LOOKS_MAX: Final = 8
 """The mount looks so often at a thread that has sent its request and is yet to fall asleep."""
 
-_FLAGS_AT: Final = 3
-"""/proc/PID/syscall has the call's number and its arguments: directory, path, flags."""
+_FLAGS_AT: Final = {"x86_64": {b"2": 2, b"257": 3}, "aarch64": {b"56": 3}}.get(os.uname().machine, {})
+"""/proc/PID/syscall has a call's number and then its arguments.  The flags of open and openat are at these places."""
+_CREAT: Final = b"85 " if os.uname().machine == "x86_64" else b"none"
 
 _BYTES: Final = 4096
 
@@ -81,27 +79,29 @@ def call_of(thread: int, proc: str = "/proc") -> bytes:
     return call if call[:1].isdigit() else b""
 
 
+def _flags_of_open(call: bytes) -> int | None:
+    fields = call.split(b" ")
+    return int(fields[_FLAGS_AT[fields[0]]], 16) if fields[0] in _FLAGS_AT else None
+
+
 def purpose_of(thread: int, proc: str = "/proc") -> Purpose:
     """Return the purpose of the LOOKUP for which a thread waits."""
-    call = call_of(thread, proc).split()
-    purpose = _PURPOSES.get(call[0], Purpose.UNKNOWN) if call else Purpose.UNKNOWN
-    if purpose is not Purpose.OPENS:
-        return purpose
-    flags = int(call[_FLAGS_AT], 16)
-    if flags & os.O_PATH:  # no OPEN follows
+    call = call_of(thread, proc)
+    if (flags := _flags_of_open(call)) is None:
+        return _PURPOSES.get(call.partition(b" ")[0], Purpose.UNKNOWN)
+    if flags & os.O_PATH:  # No OPEN follows.
         return Purpose.LOOKS
-    return Purpose.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else purpose
+    return Purpose.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else Purpose.OPENS
 
 
 def has_o_trunc(thread: int, writes: bool) -> bool | None:
     """Return whether a thread's open has O_TRUNC, or None if the open writes and /proc does not show it."""
     for _ in range(_LOOKS_MAX):
-        call = read_proc(f"/proc/{thread}/syscall").split(b" ")
-        if not call[0].startswith(b"running"):
+        if not (call := read_proc(f"/proc/{thread}/syscall")).startswith(b"running"):
             break
         os.sched_yield()
-    if _PURPOSES.get(call[0]) is Purpose.OPENS:
-        return bool(int(call[_FLAGS_AT], 16) & os.O_TRUNC)
+    if (flags := os.O_TRUNC if call.startswith(_CREAT) else _flags_of_open(call)) is not None:
+        return bool(flags & os.O_TRUNC)
     return None if writes else False
 
 
@@ -111,10 +111,7 @@ def flags_of_creation(thread: int, proc: str = "/proc") -> int:
     ``fuse_atomic_open`` looks up only the last part of a path.  An open that only reads does not count, because on a
     read-only mount it creates nothing.
     """
-    call = call_of(thread, proc).split()
-    if not call or _PURPOSES.get(call[0]) is not Purpose.OPENS:
-        return 0
-    flags = int(call[_FLAGS_AT], 16)
+    flags = _flags_of_open(call_of(thread, proc)) or 0
     creates = flags & os.O_CREAT and flags & os.O_ACCMODE
     return flags if creates and b" fuse_atomic_open+" in read_proc(f"{proc}/{thread}/stack") else 0
 

@@ -31,7 +31,9 @@ from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 FAR_S, NEAR_S = 0.01, 0.001
 OWNER = Credentials(1000, 1000)
-NUMBERS = {purpose: number for number, purpose in purposes._PURPOSES.items()}
+NUMBERS = {purpose: number for number, purpose in purposes._PURPOSES.items()} | {
+    purposes.Purpose.OPENS: max(purposes._FLAGS_AT, key=int)
+}
 STAT, OPEN = NUMBERS[purposes.Purpose.LOOKS], NUMBERS[purposes.Purpose.OPENS]
 
 
