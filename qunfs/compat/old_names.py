@@ -258,6 +258,7 @@ RENAMED: Final = {
     "qunfs.fuse_client.files.T": "qunfs.compat.old_io.T",
     "qunfs.fuse_client.files.TIMES_MAX": "qunfs.compat.old_io.TIMES_MAX",
     "qunfs.fuse_client.capabilities.Capabilities": "qunfs.compat.old_capabilities.Capabilities",
+    "qunfs.fuse_client.capabilities.Held": "qunfs.host.threads.Held",
     "qunfs.fuse_client.errors.GONE": "qunfs.vfs.errors.GONE",
     "qunfs.fuse_client.errors.check": "qunfs.vfs.errors.check",
     "qunfs.fuse_client.file_io.FileIO": "qunfs.compat.old_io.FileIO",

@@ -16,9 +16,8 @@ import os
 import stat
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from enum import IntFlag
 from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 
@@ -28,7 +27,7 @@ from qunfs.base.recent import remember
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.attributes import in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
-from qunfs.fuse_client.binding.interrupts import status_of
+from qunfs.host.threads import PROC, Capability, held_by, status_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.objects.ids import is_directory
@@ -46,7 +45,7 @@ GROUPS_LIFETIME_S: Final = 1.0
 PROCESSES_MAX: Final = 1024
 """The mount remembers the groups of so many processes."""
 
-_PROC: Final = Path("/proc")
+_OWNERSHIP: Final = Capability.CHOWN | Capability.FOWNER
 _FMODE_EXEC: Final = 0x20
 """The kernel adds this to the flags when it opens a program to run it."""
 _ACCESS_BITS: Final = 0o777 | stat.S_ISVTX
@@ -101,7 +100,7 @@ class CredentialCache:
     """This class remembers the supplementary groups of the threads that have lately made requests."""
 
     def __init__(
-        self, proc: Path = _PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
+        self, proc: Path = PROC, now: Callable[[], float] = time.monotonic, capacity: int = PROCESSES_MAX
     ) -> None:
         self._proc, self._now, self._capacity = proc, now, capacity
         self._known: OrderedDict[tuple[int, int, int], tuple[float, Credentials | None]] = OrderedDict()
@@ -141,55 +140,10 @@ class CredentialCache:
         return Credentials(uid, gid, tuple(sorted(set(map(int, status[b"Groups"]))))[: DEFAULT_LIMITS.groups_max])
 
 
-class Capability(IntFlag):
-    """The capabilities(7) that are about the permissions of files, as /proc/PID/status numbers them."""
-
-    CHOWN = 1 << 0
-    DAC_OVERRIDE = 1 << 1
-    DAC_READ_SEARCH = 1 << 2
-    FOWNER = 1 << 3
-
-
-_ANY: Final = Capability.CHOWN | Capability.DAC_OVERRIDE | Capability.DAC_READ_SEARCH | Capability.FOWNER
-_OWNERSHIP: Final = Capability.CHOWN | Capability.FOWNER
-
-
-@dataclass(frozen=True, slots=True)
-class Held:
-    """The capabilities of a thread, and the users and groups over whose objects it has them."""
-
-    capabilities: int
-    users: Sequence[range]
-    groups: Sequence[range]
-
-    def over(self, attributes: fattr3, one_of: Capability) -> bool:
-        """Return whether the thread has one of these capabilities over an object."""
-        return (
-            bool(self.capabilities & one_of)
-            and any(attributes.uid in users for users in self.users)
-            and any(attributes.gid in groups for groups in self.groups)
-        )
-
-
-def held_by(thread: int, proc: Path = _PROC) -> Held | None:
-    """Return the capabilities of a thread, or None if /proc shows none."""
-    effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
-    try:
-        return Held(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
-    except OSError:
-        return None
-
-
-def _ids(table: Path) -> list[range]:
-    """Return the ids that a user namespace has, as this process calls them."""
-    rows = [[int(field) for field in line.split()] for line in table.read_bytes().split(b"\n") if line]
-    return [range(outside, outside + count) for _, outside, count in rows]
-
-
 def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
     """Return whether a caller may be able to change an object's mode as its owner can.  A hidden one may."""
     held = held_by(context.pid)
-    return not status_of(context.pid, _PROC) if held is None else held.over(attributes, Capability.FOWNER)
+    return not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
 
 
 # --- what the kernel has checked --------------------------------------------------------------------------------------

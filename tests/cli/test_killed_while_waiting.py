@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, is_dying, watch
+from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, watch
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.host.threads import is_dying
 from qunfs.vfs.cheap_lock import may_give_up
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, eventually

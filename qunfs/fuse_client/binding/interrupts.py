@@ -12,17 +12,16 @@ import errno
 import logging
 import math
 import os
-import signal
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from types import TracebackType
 from typing import Final
 
 import trio
 
 from qunfs.base.recent import remember
+from qunfs.host.threads import PROC, is_dying
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 
@@ -36,35 +35,6 @@ SIGNALLED_S: Final = 3.0
 
 NO_THREAD: Final = 0
 """This stands for the thread of a request that no program waits for."""
-
-_PROC: Final = Path("/proc")
-
-_KILL: Final = 1 << signal.SIGKILL - 1
-
-_HARMLESS: Final = sum(
-    1 << number - 1
-    for number in (
-        signal.SIGCHLD,
-        signal.SIGCONT,
-        signal.SIGURG,
-        signal.SIGWINCH,
-        signal.SIGSTOP,
-        signal.SIGTSTP,
-        signal.SIGTTIN,
-        signal.SIGTTOU,
-    )
-)
-"""These signals end no program by default."""
-
-_EXITING: Final = 4
-"""This is PF_EXITING, in the flags of /proc/PID/stat (field 9 of proc(5))."""
-
-_FLAGS_AT: Final = 9 - 3
-_EXIT_CODE_AT: Final = 52 - 3
-"""These are fields of /proc/PID/stat behind the program's name, which is the second."""
-
-_GONE: Final = (b"Z", b"X")
-"""These are the states of threads that nobody has waited for yet."""
 
 _requests: Final[dict[trio.lowlevel.Task, "interruptible"]] = {}
 """These are the requests under way, by the task that handles each."""
@@ -129,48 +99,6 @@ class interruptible:
             raise OSError(errno.EIO, f"no answer from the servers in time ({self.overdue})") from error
 
 
-def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
-    """Return the lines of a thread's status by name.  Only a newline ends one: a program's name may have any byte."""
-    try:
-        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
-    except OSError:
-        return {}
-    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
-
-
-def is_dying(thread: int, proc: Path = _PROC) -> bool:
-    """Return whether /proc shows that a signal is ending a thread."""
-    try:
-        stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return False
-    if stat[0] in _GONE:  # another thread waits, with what this one opened
-        return False
-    status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
-    own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
-    pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
-    if pending & _KILL or pending & ~spared:
-        return True
-    # The signal is not pending any more when the kernel closes the files of a program that it ended.
-    if not int(stat[_FLAGS_AT]) & _EXITING:
-        return False
-    return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not _shows_exit_code(thread, proc)
-
-
-def _shows_exit_code(thread: int, proc: Path) -> bool:
-    """Return whether /proc tells how a thread ends.  Without the right to trace the thread, its exit code reads 0.
-
-    Then every thread that ends counts as killed.  That costs nothing: it would not hear what becomes of its files.
-    """
-    try:
-        os.readlink(proc / str(thread) / "exe")
-    except PermissionError:
-        return False
-    except OSError:  # it has let go of its program already
-        return True
-    return True
-
-
 async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
     """Until cancelled, give up requests whose thread is being killed or that have waited ``patience`` seconds."""
     seen: dict[interruptible, tuple[float, float]] = {}  # each request began between these two times
@@ -185,7 +113,7 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
             thread, signalled = request.thread, _signalled.get(request.thread, -math.inf)
             if now - latest >= patience:
                 request.overdue = "-o soft"
-            elif earliest <= signalled <= now - SIGNALLED_S and not os.access(f"{_PROC}/{thread}/status", os.R_OK):
+            elif earliest <= signalled <= now - SIGNALLED_S and not os.access(f"{PROC}/{thread}/status", os.R_OK):
                 request.overdue = "its program has a signal, and /proc does not show whether that ends it"
             may_be_dying = thread > NO_THREAD and (thread in _signalled or not request.kernel_tells)
             if request.overdue or (may_be_dying and is_dying(thread)):
