@@ -7,6 +7,7 @@ import random
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import pytest
 
@@ -218,9 +219,15 @@ def test_nor_does_one_who_comes_while_the_append_is_committed(site, holder, othe
 
 def test_nor_does_one_who_is_left_with_the_append_of_a_failed_close(site, holder, other, here):
     path = here / "conf"
-    with path.open("rb", 0) as follower:
-        with lying(site.cluster, 0, "full"), path.open("ab", 0) as writer:
+    with ExitStack() as stack:
+        with ExitStack() as while_full:
+            with stopped(holder.process.pid):  # A mount that had heard of the full server would fail the write already.
+                liar = while_full.enter_context(lying(site.cluster, 0, "full"))
+                os.kill(liar, signal.SIGSTOP)
+            follower = stack.enter_context(path.open("rb", 0))
+            writer = while_full.enter_context(path.open("ab", 0))
             writer.write(b" one")
+            os.kill(liar, signal.SIGCONT)
             with refused(errno.ENOSPC):
                 writer.close()
             time.sleep(0.3)  # for the release
