@@ -63,7 +63,7 @@ class Handle(open_file.Handle):
 
 
 class KernelCaches(page_cache.KernelCaches):
-    """With the sizes and the grown files as they were kept then."""
+    """This class keeps sizes and grown files in tables of their own, as the releases did."""
 
     def __init__(self, void: Void, inodes: Inodes) -> None:
         super().__init__(void, inodes)

@@ -70,7 +70,7 @@ class MountOptions:
     allow_other: bool | None = None
     """This says whether other users may use the mount; None: if the superuser mounts."""
     revalidate: bool = True
-    """With this each open asks for attributes (close-to-open), and names that were not there are looked up again.
+    """If this is set, each open asks for attributes (close-to-open), and absent names are looked up again.
 
     Without, cached attributes serve files whose contents are here, and what was listed is all there is: what another
     mount did is then seen after the time-outs (the ``nocto`` of nfs(5))."""

@@ -46,6 +46,7 @@ class KernelCaches(Kernel):
         self.bypassing: list[tuple[int, int, bytes]] = []
         """These writes, each with file and offset, have bypassed pages that the kernel is still to drop."""
         self.generation = 0
+        """This counts all that the kernel has heard of any file."""
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 

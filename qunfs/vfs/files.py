@@ -80,7 +80,7 @@ class Files:
         keeps_atimes: bool = False,
         step_ns: int = 0,
     ) -> None:
-        """Without ``names`` none are remembered.  With ``keeps_atimes`` reading leaves access times alone."""
+        """No name is remembered without ``names``.  Reading leaves access times alone with ``keeps_atimes``."""
         self._contents, self._keeps_atimes = contents, keeps_atimes
         self.inodes: Final = inodes
         self.names: Final = names or NameCache(capacity=0)

@@ -117,7 +117,7 @@ class Inodes:
         self._table: OrderedDict[int, Inode] = OrderedDict()
         self.get: Final[Callable[[int], Inode | None]] = self._table.get
         self.named: Final[dict[tuple[int, bytes], Dentry]] = {}
-        """Of the inodes' names, the kernel still has these, expired or not."""
+        """The kernel still has these names of the inodes, expired or not."""
         self.outdated = -math.inf
         """This is when :meth:`forget_fresh` was last called."""
 
