@@ -189,6 +189,6 @@ def lost(records: Sequence[Figures], b_from: int, b_to: int) -> float | None:
             known = few.get(one["b"])
             few[one["b"]] = one if known is None or one["clients"] < known["clients"] else known
     first, last = few.get(b_from), few.get(b_to)
-    if first is None or last is None or not first["projected_ops_per_s"]:
+    if first is None or last is None or not (first["projected_ops_per_s"] and last["projected_ops_per_s"]):
         return None
-    return 1 - float(last["projected_ops_per_s"] or 0) / float(first["projected_ops_per_s"])
+    return 1 - float(last["projected_ops_per_s"]) / float(first["projected_ops_per_s"])

@@ -8,6 +8,7 @@ from qunfs import native
 from qunfs.bench.workloads.counters import ablation, hypothetical
 from qunfs.bench.workloads.counters.counter import Load
 from qunfs.protocol.model.errors import LocalError
+from tests.bench.records import record
 
 
 def test_compiled_code_is_not_pretended_to_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -60,3 +61,9 @@ def test_wrong_usage_says_what_is_right(tmp_path: Path) -> None:
     )
     assert done.returncode == 1
     assert done.stderr.startswith("qunfs: ")
+
+
+@pytest.mark.parametrize(("plain", "spread"), [(1, 6000), (None, None)])
+def test_work_is_spread_only_where_there_is_a_projection(plain: int | None, spread: int | None) -> None:
+    one = record("details", n=6, server_cpu_us_per_op=1000, projected_ops_per_s=plain)
+    assert ablation._spread(one)["projected_ops_per_s"] == spread

@@ -116,6 +116,7 @@ def test_what_is_lost_is_judged_at_the_fewest_clients() -> None:
     some = [record("counter", b, ops, clients=c) for b, ops, c in ((1, 100, 1), (1, 400, 16), (5, 75, 1), (5, 90, 16))]
     assert lost(some, 1, 5) == pytest.approx(0.25)
     assert lost(some, 1, 4) is None
+    assert lost([*some, record("counter", 4, projected_ops_per_s=None)], 1, 4) is None
 
 
 def test_the_comparison_at_a_glance_has_a_row_for_each_level() -> None:

@@ -53,3 +53,8 @@ def test_attacks_have_a_row_each() -> None:
     lines = tables.beside_attackers([document("attack", records)]).splitlines()
     assert lines[2:] == ["| none" + " | 200/s" * 3 + " | 100/s" * 3 + " |", "| barriers" + " | 0.50, 0" * 6 + " |"]
     assert tables.beside_attackers([]) == ""
+
+
+def test_a_run_without_a_projection_has_a_dash() -> None:
+    lines = tables.markdown([document("counter", [record("counter", projected_ops_per_s=None)])]).splitlines()
+    assert lines[2].endswith("| - | - |")

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from qunfs.bench.harness.clients import Clients, Progress, Together
 from qunfs.bench.harness.document import FOREIGN_MAX, Figures, per, significant
 from qunfs.bench.harness.latencies import summary
-from qunfs.bench.harness.processor import Moment, children, foreign, moment
+from qunfs.bench.harness.processor import TICKS_PER_S, Moment, children, foreign, moment
 from qunfs.bench.harness.servers import Counters, ServerMoment, Work, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
@@ -17,6 +17,9 @@ ATTEMPTS: Final = 3
 
 SHORTEST_S: Final = 0.001
 """The output of a tiny PostMark comes in one piece: its phases have no length that could be seen."""
+
+COUNTABLE_S: Final = 10 / TICKS_PER_S
+"""The kernel may count processor time in ticks, so a shorter window gives no projection."""
 
 REPAIRS: Final = ("barrier", "copy", "inline_repair")
 
@@ -100,6 +103,7 @@ class Window:
         others = foreign(began, ended, unknown_cpu_s + work.buried_cpu_s)
         rounds = per(counters.get("round_trips", 0), done)
         busiest = work.cpu_us_per_request()["max"]
+        is_countable = _is_countable(min(length, seconds), sum(work.cpu_s))
         clients_bytes = counters.get("wire_bytes", 0)
         return {
             "seconds": round(seconds, 3),
@@ -116,11 +120,16 @@ class Window:
             "retries_per_op": per(counters.get("retries", 0), done),
             "unix_connections": per(work.local_connections, work.connections) if work.connections else None,
             "memory_mb": _memory(work, client_mb),
-            "projected_ops_per_s": projected_ops_per_s(self._n, self._q, busiest, rounds),
+            "projected_ops_per_s": projected_ops_per_s(self._n, self._q, busiest, rounds) if is_countable else None,
             "foreign_cpu": significant(others.share),
             "stolen_cpu": significant(others.stolen),
             "disturbed": others.share > FOREIGN_MAX,
         }
+
+
+def _is_countable(seconds: float, servers_cpu_s: float) -> bool:
+    """Whether a projection may rest on a window.  One that opened too late is long enough, but finds servers idle."""
+    return seconds >= COUNTABLE_S and servers_cpu_s >= 1 / TICKS_PER_S
 
 
 def _memory(work: Work, client_mb: float) -> dict[str, float | None]:
@@ -198,6 +207,7 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
 
     rounds, busiest = mean("round_trips_per_op"), mean("server_cpu_us_per_request", "max")
     made: Figures = {name: mean(name) for name in parts[0] if name.endswith("_per_op")}
+    is_countable = _is_countable(seconds, made["server_cpu_us_per_op"] * 1e-6 * done)
     return {
         "seconds": round(seconds, 3),
         "operations": done,
@@ -207,7 +217,7 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
         **made,
         "unix_connections": parts[-1]["unix_connections"],
         "memory_mb": parts[-1]["memory_mb"],
-        "projected_ops_per_s": projected_ops_per_s(n, q, busiest, rounds),
+        "projected_ops_per_s": projected_ops_per_s(n, q, busiest, rounds) if is_countable else None,
         "foreign_cpu": mean("foreign_cpu"),
         "stolen_cpu": mean("stolen_cpu"),
         "disturbed": mean("foreign_cpu") > FOREIGN_MAX,

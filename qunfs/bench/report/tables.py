@@ -150,7 +150,8 @@ def _between_servers(one: Figures) -> str:
 
 
 def _projected(one: Figures) -> str:
-    return f"{one['projected_ops_per_s']:,.0f}{_mark(one)}"
+    rate = one["projected_ops_per_s"]
+    return "-" if rate is None else f"{rate:,.0f}{_mark(one)}"
 
 
 def _kilobytes(one: Figures) -> str:

@@ -82,6 +82,23 @@ def test_no_projection_without_a_cost() -> None:
     assert servers.projected_ops_per_s(6, 5, 100.0, 2.0) == 6000
 
 
+@pytest.mark.parametrize(
+    ("looked_s", "worked_s", "cpu_s"),
+    [(0.02, None, 0.02), (0.02, 1.0, 0.02), (1.0, 0.0, 0.02), (1.0, 1.0, 0.0003)],
+    ids=["a short run", "a short look at it", "a long look at a short run", "a look that came after the work"],
+)
+def test_no_projection_from_too_little_time(looked_s: float, worked_s: float | None, cpu_s: float) -> None:
+    after = look(looked_s, (cpu_s, 3, 0))
+    made = Window(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 150, worked_s, 0, 0, {"round_trips": 2})
+    assert made["projected_ops_per_s"] is None
+
+
+def test_short_parts_make_a_projection_only_if_they_add_up() -> None:
+    after = look(0.02, (0.01, 101, 0))
+    one = Window(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 100, None, 0, 0, {"round_trips": 100})
+    assert [runs.combined([one] * count, [1], 1, 1)["projected_ops_per_s"] for count in (2, 20)] == [None, 10_000]
+
+
 def test_disturbed_runs_are_made_again_and_the_best_one_counts() -> None:
     made = [{"foreign_cpu": share, "disturbed": share > 0.05} for share in (0.5, 0.2, 0.4, 0.01)]
     told: list[str] = []

@@ -68,7 +68,7 @@ def _spread(one: Figures) -> Figures:
     """A record whose projection counts what servers do for each other too, evenly spread."""
     runs = [_spread(run | {"n": one["n"], "runs": []}) for run in one["runs"]]
     cpu_us = one["server_cpu_us_per_op"]
-    projected = significant(one["n"] * 1e6 / cpu_us) if cpu_us else None
+    projected = significant(one["n"] * 1e6 / cpu_us) if cpu_us and one["projected_ops_per_s"] else None
     return {**one, "runs": runs, "projected_ops_per_s": projected, "compiled": False}
 
 
