@@ -51,14 +51,14 @@ def _step(table: Table, measure: Measure, levels: list[Level]) -> str:
     with_liars = [level for level in levels if level.b]
     low, high = with_liars[:2] if len(with_liars) > 1 else levels[-2:]
     servers = "as many servers" if high.n == low.n else f"{high.servers} instead of {low.n}"
-    told = (
-        f"Going from {low.name} to {high.name} takes {servers}, and {_subject(measure)} is "
-        f"{_change(table, measure, (high, HEALTHY), (low, HEALTHY))}"
-    )
-    if not all(table.value(level, LYING, measure) for level in (low, high)):
-        return f"{told}."
-    lying = _change(table, measure, (high, LYING), (low, LYING))
-    return f"{told} without a liar and {lying} with liars ({high.b} lying against {low.b})."
+    changes = []
+    if low != levels[0]:  # The first sentence has the healthy step from the first level.
+        changes.append(_change(table, measure, (high, HEALTHY), (low, HEALTHY)))
+    if all(table.value(level, LYING, measure) for level in (low, high)):
+        lying = _change(table, measure, (high, LYING), (low, LYING))
+        changes.append(f"{lying} with liars ({high.b} lying against {low.b})")
+    speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
+    return f"Going from {low.name} to {high.name} takes {servers}{speed}."
 
 
 def _faults(table: Table, measure: Measure, levels: list[Level]) -> str:
