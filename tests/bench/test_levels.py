@@ -70,6 +70,62 @@ def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
     assert re.search("90% to 95% with dead servers and at 53% to 80% with liars.*140 ms.* 60 lies", faults)
 
 
+@pytest.mark.parametrize(
+    ("bs", "change", "step"),
+    [
+        ((0, 1), "50% slower", "Going from b=0 to b=1 takes 6 servers instead of 1."),
+        ((1, 2), "25% slower", "11 servers instead of 6, and PostMark is 50% slower with liars (2 lying against 1)."),
+    ],
+)
+def test_the_second_sentence_does_not_repeat_the_first(bs, change, step):
+    first, second, _ = answers.sentences(table_of([one for one in comparison() if one["b"] in bs]))
+    assert change in first
+    assert second.endswith(step)
+
+
+def both_views(capsys, *documents):
+    """Return what the terminal shows, and the page."""
+    report.print_levels(documents)
+    return " ".join(capsys.readouterr().out.split()), page(documents, [])
+
+
+@pytest.mark.parametrize("disturbed", [True, False])
+def test_terminal_and_page_warn_alike_of_disturbed_runs(capsys, disturbed):
+    made = document("levels", [measured("postmark", 0, "healthy", 9, disturbed=disturbed)])
+    assert ["Measure again on an idle machine" in view for view in both_views(capsys, made)] == [disturbed] * 2
+
+
+@pytest.mark.parametrize(
+    ("clients", "measure", "figure"), [(16, levels.THROUGHPUT, 4000), (1, levels.LATENCY, 1)], ids=["many", "one"]
+)
+def test_runs_that_are_missing_leave_named_gaps_in_their_own_column(capsys, clients, measure, figure):
+    def is_kept(one):
+        return one["workload"] == "postmark" or one["clients"] != clients or one["fault"] != "dead"
+
+    kept = list(filter(is_kept, comparison()))
+    table = table_of(kept)
+    assert [table.value(table.levels[1], fault, measure) for fault in ("healthy", "dead")] == [figure, None]
+    for view in both_views(capsys, document("levels", kept)):
+        assert f"left out or not made: {measure.name} at b=1, 1 dead; {measure.name} at b=2, 2 dead." in view
+
+
+def test_a_column_that_has_lost_all_its_runs_takes_no_others():
+    table = table_of([measured("counter", 1, "dead", 9)], loads=[1, 16], missed=["round 1, PostMark, b=1, dead"])
+    assert levels.rows(table)[1][4:7] == ["-", "111 ms", "-"]
+    assert "PostMark was not run" not in " ".join(table.legend())
+
+
+def test_a_whole_table_speaks_of_no_missing_runs():
+    assert "left out" not in " ".join(table_of(comparison(), loads=[1, 16], missed=[]).legend()).lower()
+
+
+def test_what_time_did_not_allow_is_said_once_in_terminal_and_page(capsys):
+    others = [document(name, [record(name)], quick=True, left_out=[2, 3]) for name in ("counter", "pbft")]
+    shown, text = both_views(capsys, document("levels", comparison()[:1]), *others)
+    for view in (shown, text.partition("<details")[0]):
+        assert view.count("For want of time only counters were measured at b=2, b=3") == 1
+
+
 def test_a_difference_within_the_spread_of_the_runs_is_called_so():
     some = [record("counter", 0, 110), record("counter", 1, 100), record("counter", 2, 50)]
     assert "9% slower (which may be chance) at b=1 and 55% slower at b=2" in answers.sentences(table_of(some))[0]

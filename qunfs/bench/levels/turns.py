@@ -70,7 +70,7 @@ def rounds(
     """After each round, the records of all rounds so far.  Raises LocalError that names the turn which failed.
 
     Every other round has the levels in reverse.  No further round begins that would end after ``until``.  With
-    ``on_miss``, a turn that its fault has missed is left out, and is no error.
+    ``on_miss``, which is told its name, a turn that its fault has missed is left out, and is no error.
     """
     cells: dict[tuple[str, str, Faults], list[list[Figures]]] = {
         (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
@@ -88,7 +88,7 @@ def rounds(
                     except Missed:
                         if on_miss is None:
                             raise
-                        on_miss(f"left out: {what}: the run was too short for the fault to show")
+                        on_miss(what)
                     else:
                         cells[name, fault, level].append([found])
         seconds = time.monotonic() - began

@@ -1,10 +1,13 @@
-"""Three sentences from a table of levels: what tolerance costs, what one more level costs, what faults cost."""
+"""What terminal and page say of the levels: what tolerance, one more level and faults cost, and what to beware of."""
+
+from collections.abc import Sequence
 
 from qunfs.bench.harness.document import DEAD, HEALTHY, LYING
 from qunfs.bench.report.levels import (
     LATENCY,
     POSTMARK,
     THROUGHPUT,
+    Figures,
     Level,
     Measure,
     Table,
@@ -23,6 +26,18 @@ def sentences(table: Table) -> list[str]:
     if not levels:
         return ["No healthy run is among the results, so there is nothing to compare with: add --under healthy."]
     return [_tolerance(table, measure, levels), _step(table, measure, levels), _faults(table, measure, levels)]
+
+
+def warnings(table: Table) -> list[str]:
+    """Return the reasons to distrust a whole table."""
+    are_most = 2 * sum(one["disturbed"] for one in table.records.values()) > len(table.records)
+    return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
+
+
+def for_want_of_time(documents: Sequence[Figures]) -> list[str]:
+    """Return a sentence on the levels at which ``compare`` has skipped some of the paper's benchmarks, if any."""
+    names = ", ".join(dict.fromkeys(f"b={b}" for one in documents for b in one.get("left_out") or ()))
+    return [f"For want of time only counters were measured at {names}, of the paper's benchmarks."] if names else []
 
 
 def _subject(measure: Measure) -> str:

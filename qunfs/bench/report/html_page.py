@@ -66,6 +66,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in damaged),
         *(f"<h2>{html.escape(table.conditions)}</h2>" * (len(tables) > 1) + _answer(table) for table in tables),
+        *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
         if drawn
         else "",
@@ -90,8 +91,7 @@ def _name_of(document: Figures) -> str:
 
 def _answer(table: levels.Table) -> str:
     said = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in answers.sentences(table))
-    if 2 * sum(one["disturbed"] for one in table.records.values()) > len(table.records):
-        said += "<li><b>Other programs disturbed most of these runs. Measure again on an idle machine.</b></li>"
+    said += "".join(f"<li><b>{warning}</b></li>" for warning in answers.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
     figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
@@ -150,9 +150,6 @@ def _section(document: Figures) -> str:
     blocks += [
         _table(one["room"], (("what", at("what")), ("figure", at("figure")))) for one in results if "room" in one
     ]
-    if document.get("left_out"):
-        levels = html.escape(", ".join(f"b={b}" for b in document["left_out"]))
-        blocks.append(f"<p class='small'>For want of time only counters were measured at {levels}.</p>")
     if any(one.get("disturbed") for one in results):
         blocks.append("<p class='small'>* others used more than 5 % of the processors at each attempt.</p>")
     return "".join(blocks)

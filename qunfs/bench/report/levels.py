@@ -96,6 +96,8 @@ class Table:
     without_postmark: str = ""
     """Why."""
     records: dict[tuple[Level, str, Measure], Figures] = field(default_factory=dict)
+    missed: Sequence[str] = ()
+    """The names of the runs that were left out because their fault did not show."""
 
     @property
     def levels(self) -> list[Level]:
@@ -158,11 +160,11 @@ class Table:
             how = "" if one["variant"] == "fuse" else f" ({one['variant']})"
             caches = f" with caches of {kept:g} s" if (kept := one.get("kernel_timeout_s", 1)) != 1 else ""
             lines.append(f"PostMark: {count}transactions of a mail server{size}, on a mount{how}{caches}.")
-        else:
+        elif self.without_postmark or not self.missed:
             lines.append(f"PostMark was not run{': ' * bool(self.without_postmark)}{self.without_postmark}.")
-        if self.of(LATENCY) and self.of(THROUGHPUT):
-            few, many = (counted(self.of(one)[0]["clients"], "client") for one in (LATENCY, THROUGHPUT))
-            lines.append(f"Latency: the median time of an update, with {few}. Throughput: updates by {many}.")
+        meanings = {LATENCY: "Latency: the median time of an update, with", THROUGHPUT: "Throughput: updates by"}
+        if loads := [(text, self.of(one)[0]["clients"]) for one, text in meanings.items() if self.of(one)]:
+            lines.append(" ".join(f"{text} {counted(clients, 'client')}." for text, clients in loads))
         what = "PostMark's transactions" if self.waits is POSTMARK else "those updates"
         lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.")
         if any(fault != HEALTHY for _, fault, _ in self.records):
@@ -170,7 +172,21 @@ class Table:
         lines.append(self._spread())
         if any(one["disturbed"] for one in self.records.values()):
             lines.append("* Disturbed: other programs or virtual machines used more than 5% of the processors.")
+        if gaps := self._gaps():
+            lines.append(f"Dashes stand for runs that were left out or not made: {'; '.join(gaps)}.")
+        if self.missed:
+            lines.append(f"Runs left out, being too short for their fault to show: {'; '.join(self.missed)}.")
         return lines
+
+    def _gaps(self) -> list[str]:
+        """Return the names of the empty cells in columns that have figures."""
+        return [
+            f"{measure.name} at {level.name}, {level.state(fault)}"
+            for measure in MEASURES
+            for level in self.levels
+            for fault in self.faults(level)
+            if self.of(measure) and (level, fault, measure) not in self.records
+        ]
 
     def _spread(self) -> str:
         spreads = [max(runs) / min(runs) - 1 for key in self.records if len(runs := self.runs(*key)) > 1]
@@ -203,10 +219,12 @@ def tables(documents: Sequence[Figures]) -> list[Table]:
     found = []
     for conditions, group in groups.items():
         table = Table(conditions, group[-1][0].get("without_postmark") or "")
+        table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
+        planned = {clients for document, _ in group for clients in document.get("loads", ())}
         paths = {_level(one).cluster for _, one in group}
         are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
         for measure in MEASURES:
-            for one in _comparable([one for _, one in group if measure.takes(one)], measure):
+            for one in _comparable([one for _, one in group if measure.takes(one)], measure, planned):
                 level = _level(one)
                 level = level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level
                 table.records[level, fault_of(one), measure] = one
@@ -245,8 +263,15 @@ def _conditions(document: Figures, one: Figures) -> str:
     return ", ".join(parts)
 
 
-def _comparable(records: Sequence[Figures], measure: Measure) -> list[Figures]:
-    """The records of that size of the workload which fills the most cells."""
+def _comparable(records: Sequence[Figures], measure: Measure, planned: set[int]) -> list[Figures]:
+    """Return the records of that size of the workload which fills the most cells.
+
+    Of several numbers of clients, measured or ``planned``, the fewest never give the throughput, nor the most the
+    latency.  Otherwise one run that was left out would give a column the figures of the other.
+    """
+    loads = planned | {one["clients"] for one in records}
+    if measure is not POSTMARK and len(loads) > 1:
+        records = [one for one in records if one["clients"] != (max(loads) if measure.is_time else min(loads))]
 
     def size(one: Figures) -> tuple[Any, ...]:
         return tuple(one.get(name) for name in ("clients", "variant", "files", "transactions", "kernel_timeout_s"))

@@ -129,9 +129,10 @@ def compare(
         others = [] if unlike_the_paper else _of_the_paper(faults, quick, until, lack, durability, place, out, view)
         _present([levels, *others], out, plot_to or out, view)
         every = [one for made in others or [levels] for one in made["results"]]
-        target.only_json(document("compare", every, quick=quick, without_postmark=lack, levels=levels["results"]))
+        about = {name: levels[name] for name in ("quick", "without_postmark", "loads", "missed")}
+        target.only_json(document("compare", every, **about, levels=levels["results"]))
         if target.wants_table:
-            print_levels([levels])
+            print_levels([levels, *others])
 
 
 def _levels(
@@ -151,10 +152,16 @@ def _levels(
 
     until = time.monotonic() + _FOR_THE_TABLE * plan.seconds_per_level * len(systems)
     trials = turns.trials_of(plan, view.progress, with_postmark=not lack)
+    missed: list[str] = []
+
+    def on_miss(turn: str) -> None:
+        missed.append(turn)
+        view.done(f"left out: {turn}: the run was too short for the fault to show")
+
     with contextlib.ExitStack() as stack:
         levels = [Faults(one, stack.enter_context(observed(one))) for one in map(stack.enter_context, systems)]
-        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, view.done):
-            made = document("levels", records, quick=quick, without_postmark=lack)
+        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss):
+            made = document("levels", records, quick=quick, without_postmark=lack, loads=plan.clients, missed=missed)
             save(made, out / "levels.json")
     if not records:
         raise LocalError("no fault has shown in any run; leave out --quick")

@@ -92,8 +92,10 @@ def print_levels(documents: Sequence[Figures]) -> None:
             shown.add_column(name, justify="left" if place < 4 else "right", no_wrap=place > 2, overflow="fold")
         for row in rows:
             shown.add_row(*map(Text, row))
-        for part in ("", shown, "", *table.legend(), "", *answers.sentences(table)):
+        for part in ("", shown, "", *table.legend(), "", *answers.sentences(table), *answers.warnings(table)):
             out.print(part, markup=False)
+    for line in answers.for_want_of_time(documents):
+        out.print(line, markup=False)
 
 
 def write(path: Path, text: str) -> None:

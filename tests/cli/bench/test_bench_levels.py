@@ -7,8 +7,8 @@ import pytest
 
 from qunfs.bench.harness.replicas import observed, running
 from qunfs.bench.harness.runs import Timing
-from qunfs.bench.levels import turns
-from qunfs.bench.levels.faults import Faults
+from qunfs.bench.levels import trials, turns
+from qunfs.bench.levels.faults import Faults, Missed
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import main as program
 from qunfs.protocol.model.errors import LocalError
@@ -102,6 +102,24 @@ def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, c
         (1, "healthy", 2),
         (1, "dead", 2),
     ]
+
+
+def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp_path, monkeypatch, capsys):
+    def counters(faults, fault, load, **_):
+        if fault == "dead":
+            raise Missed("too short")
+        return record("counter", 0, t=1, clients=load.clients, foreign_cpu=0)
+
+    monkeypatch.setattr(trials, "counters", counters)
+    monkeypatch.setattr(turns, "why_no_postmark", lambda: "it is missing")
+    out, whole = tmp_path / "out", tmp_path / "whole"
+    whole.mkdir()
+    plan = turns.Plan(Timing(0, 0, 1, 1), (0, 0))
+    compare(monkeypatch, plan, "-b", 0, "-t", 1, "--out", out, "--json", whole / "all.json", "--in", place)
+    views = [capsys.readouterr().out, bench("report", whole).stdout]
+    views += [path.read_text() for path in (out / "levels.md", out / "report.html", whole / "report.html")]
+    for view in views:
+        assert "round 1, counters, 16 at once, b=0, t=1, dead" in " ".join(view.split())
 
 
 @needs_fuse
