@@ -84,6 +84,15 @@ def require_matplotlib() -> None:
     matplotlib.use("Agg")
 
 
+def why_no_plots() -> str | None:
+    """Return what this machine lacks for plots, and how to get those of results that were measured without it."""
+    try:
+        require_matplotlib()
+    except LocalError as error:
+        return f"{error}, then run qunfs bench report on the results"
+    return None
+
+
 def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) -> "Figure":
     """Small plots by their titles, two in a row, with the same lines each; the first line is the yardstick."""
     import matplotlib

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.document import MEASURED
-from qunfs.bench.harness.drawing import as_svg
+from qunfs.bench.harness.drawing import as_svg, why_no_plots
 from qunfs.bench.report import answers, level_plot, levels
 from qunfs.bench.report.plots import plot
 
@@ -51,12 +51,13 @@ _LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
 def page_of(documents: Sequence[Figures], damaged: Sequence[str] = ()) -> str:
     """The page for some documents, with the plots that they make."""
     with tempfile.TemporaryDirectory(prefix="qunfs-report-") as made:
-        return page(documents, plot(documents, Path(made)), damaged)
+        return page(documents, [] if why_no_plots() else plot(documents, Path(made)), damaged)
 
 
 def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[str] = ()) -> str:
     """The page for some documents and files of :func:`plot`; ``damaged`` says which results could not be read."""
-    tables = levels.tables(documents)
+    tables, lack = levels.tables(documents), why_no_plots()
+    missing = [*damaged, lack] if lack else damaged
     title = "What does a fault level cost?" if tables else "Benchmark results"
     drawn = [
         _image(path.stem, path.read_bytes()) for path in plots if path.suffix == ".svg" and path.stem not in _LEFT_OUT
@@ -64,7 +65,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
     parts = [
         f"<h1>{title}</h1>",
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
-        *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in damaged),
+        *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
         *(f"<h2>{html.escape(table.conditions)}</h2>" * (len(tables) > 1) + _answer(table) for table in tables),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in answers.for_want_of_time(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
@@ -96,7 +97,8 @@ def _answer(table: levels.Table) -> str:
     figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
-    drawn = "".join(_image(one.name, as_svg(level_plot.plot_of(table, [one]))) for one in level_plot.plotted(table))
+    plotted = [] if why_no_plots() else level_plot.plotted(table)
+    drawn = "".join(_image(one.name, as_svg(level_plot.plot_of(table, [one]))) for one in plotted)
     return (
         f"<ul class='answers'>{said}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"

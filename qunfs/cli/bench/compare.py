@@ -99,7 +99,6 @@ def compare(
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.harness.document import document
-    from qunfs.bench.harness.drawing import require_matplotlib
     from qunfs.bench.harness.existing import existing_system
     from qunfs.bench.levels import turns
     from qunfs.bench.system import interruptible, temporary_replicas
@@ -114,7 +113,6 @@ def compare(
         plan = replace(plan, timing=replace(plan.timing, repeat=repeat), seconds_per_level=math.inf)
     if transactions:
         plan = replace(plan, postmark=(plan.postmark[0], transactions))
-    require_matplotlib()
     make_directory(out)
     with interruptible(), sink(json_to, plot_to) as target, View() as view:
         if lack := turns.why_no_postmark():
@@ -198,14 +196,19 @@ def _of_the_paper(
 
 
 def _present(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
+    from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report import level_plot
     from qunfs.bench.report.html_page import page
     from qunfs.bench.report.levels import markdown
     from qunfs.bench.report.plots import plot
 
-    view.step("drawing")
-    paths = plot(documents, plots_in)
-    level_plot.draw(documents, plots_in / "levels")
+    paths = []
+    if lack := why_no_plots():
+        view.done(f"left out: {lack}")
+    else:
+        view.step("drawing")
+        paths = plot(documents, plots_in)
+        level_plot.draw(documents, plots_in / "levels")
     text = page(documents, paths)
     view.clear()
     write(out / "levels.md", markdown(documents) + "\n")

@@ -36,6 +36,7 @@ def report(
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.bench.harness.document import read, read_all
+    from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
 
@@ -55,6 +56,8 @@ def report(
             documents, text = made(read)
         except _OF_ODD_VALUES:
             documents, text = made(_tried)
+        if lack := why_no_plots():
+            say(f"left out: {lack}")
         write(directory / "report.html" if out is None else out, text)
     if out is None or not out.exists() or out.is_file():  # not into a page that goes to standard output
         print_levels(documents)

@@ -11,6 +11,7 @@ from qunfs.bench.levels import trials, turns
 from qunfs.bench.levels.faults import Faults, Missed
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import main as program
+from qunfs.cli.bench.report import report
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.records import record
 from tests.cli.bench.test_bench_commands import bench, result
@@ -120,6 +121,25 @@ def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp
     views += [path.read_text() for path in (out / "levels.md", out / "report.html", whole / "report.html")]
     for view in views:
         assert "round 1, counters, 16 at once, b=0, t=1, dead" in " ".join(view.split())
+
+
+def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_path, monkeypatch, capsys):
+    def check():
+        shown, text = capsys.readouterr(), (tmp_path / "report.html").read_text()
+        assert "b=0, t=1" in shown.out
+        assert ("<table class='levels'" in text, "<img" in text) == (True, False)
+        for view in (shown.err, text):
+            assert "qunfs[bench]" in view
+            assert "then run qunfs bench report" in view
+
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    monkeypatch.setattr(turns, "why_no_postmark", lambda: "it is missing")
+    plan = turns.Plan(Timing(0.3, 0.1, 1, 1), (0, 0), clients=(1,))
+    compare(monkeypatch, plan, "-b", 0, "-t", "0,1", "--under", "healthy", "--out", tmp_path, "--in", place)
+    check()
+    (tmp_path / "report.html").unlink()
+    report(tmp_path)
+    check()
 
 
 @needs_fuse
