@@ -6,9 +6,9 @@ import pytest
 
 from qunfs.bench.comparing import lost, rows
 from qunfs.bench.harness import drawing
-from qunfs.bench.harness.document import document
+from qunfs.bench.harness.document import document, read
 from qunfs.bench.harness.drawing import Line
-from qunfs.bench.report import paper, plots
+from qunfs.bench.report import level_plot, levels, paper, plots
 from qunfs.bench.report.html_page import page
 from tests.bench.records import part, record, sample
 
@@ -142,3 +142,57 @@ def test_durabilities_transports_and_shared_counters_have_lines_of_their_own() -
         "Q/U, durability async, TCP, increment": [100],
         "Q/U, 8 shared, durability async, Unix sockets, increment": [100],
     }
+
+
+def cut_off(made: Any) -> list[str]:
+    """Return the labels of the lines with a marker that reaches over the edge at which it is clipped."""
+    made.draw_without_rendering()
+    found = []
+    for axes in made.axes:
+        for line in (line for line in axes.lines if line.get_marker() not in ("None", "")):
+            edge = axes.bbox if line.get_clip_on() else made.bbox
+            inside = edge.padded(-(line.get_markersize() + line.get_markeredgewidth()) / 2 * made.dpi / 72)
+            if not all(inside.contains(*point) for point in axes.transData.transform(line.get_xydata())):
+                found.append(line.get_label())
+    return found
+
+
+@pytest.mark.parametrize("ys", [(1000, 999), (1000, 1), (0, 0)], ids=["at the top", "at the bottom", "all zero"])
+def test_no_marker_is_cut_off(ys: tuple[float, float]) -> None:
+    line = Line("ours")
+    for x, y in enumerate(ys):
+        line.add(x, y, disturbed=True)
+    figures = (
+        drawing.lines_plot([line], "", "", ""),
+        drawing.panels_plot({"": [line, line]}, "", ""),
+        drawing.shares_plot({"": [line]}, ["a", "b"], ""),
+    )
+    assert [cut_off(made) for made in figures] == [[], [], []]
+
+
+def test_a_projection_for_one_level_shows() -> None:
+    made = plots.details([record("details", 1)])
+    assert made is not None
+    assert [line.get_marker() != "None" for line in made.axes[0].lines] == [True]
+
+
+@pytest.mark.parametrize("contents", ["local", "of a kind with a very long name" * 2])
+def test_every_level_has_bars_and_the_legend_is_whole_and_covers_none(contents: str) -> None:
+    made = plots.nfs([record("nfs", b, parts=[part("create")], contents=contents if b else None) for b in range(6)])
+    assert made is not None
+    made.draw_without_rendering()
+    (axes,), (legend,) = made.axes, made.legends
+    assert [text.get_text()[:3] for text in legend.get_texts()[:-1]] == [f"b={b}" for b in range(6)]
+    assert not legend.get_window_extent().overlaps(axes.bbox)
+    assert made.bbox.count_contains(legend.get_window_extent().corners()) == 4
+
+
+def test_the_plot_of_levels_can_be_read_on_a_phone() -> None:
+    stored = read(Path(__file__).parents[2] / "docs/figures/levels.json")
+    (table,) = levels.tables([stored])
+    made = level_plot.plot_of(table, levels.MEASURES)
+    assert cut_off(made) == []
+    (legend,) = made.legends
+    pixels_per_point = 330 / (made.get_figwidth() * 72)  # A screen of 360 pixels has margins.
+    assert min(text.get_fontsize() for text in legend.get_texts()) * pixels_per_point >= 10
+    assert made.bbox.count_contains(legend.get_window_extent().corners()) == 4

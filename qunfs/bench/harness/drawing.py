@@ -108,7 +108,8 @@ def panels_plot(panels: Mapping[str, Sequence[Line]], title: str, x_label: str) 
             axes.plot(first.x, first.y, label=first.label, color="black", marker="o", linewidth=2.5)
             for line, (marker, _), color in zip(others, cycle(_STYLES), cycle(_COLORS[:-1])):
                 axes.plot(line.x, line.y, label=line.label, color=color, marker=marker, markersize=4, linewidth=1)
-            axes.set(xticks=first.x, xlabel=x_label, ylim=(0, None))
+            axes.set(xticks=first.x, xlabel=x_label)
+            _from_zero(axes)
             axes.spines[["top", "right"]].set_visible(False)
         made.legend(*made.axes[0].get_legend_handles_labels(), loc="outside lower center", ncols=4, frameon=False)
     return made
@@ -132,8 +133,8 @@ def courses_plot(columns: Sequence[tuple[str, Mapping[str, Sequence[Line]]]], x_
                     place = labels.index(line.label)
                     color, dashes = _COLORS[place % len(_COLORS)], _STYLES[place % len(_STYLES)][1]
                     (legend[line.label],) = axes.plot(line.x, line.y, color=color, linestyle=dashes, linewidth=1)
-                highest = max((y for line in lines for y in line.y), default=0.0)
-                axes.set(ylabel=name, xlim=(0, None), ylim=(0, 1.1 * highest or 1))
+                axes.set(ylabel=name, xlim=(0, None))
+                _from_zero(axes)
                 axes.spines[["top", "right"]].set_visible(False)
         legend.pop("", None)
         made.legend(legend.values(), legend.keys(), loc="outside lower center", ncols=4, frameon=False)
@@ -156,34 +157,40 @@ def lines_plot(
     if log_y:
         axes.set_yscale("log")
     else:
-        axes.set_ylim(bottom=0)
+        _from_zero(axes)
     if len(shown) > LEGEND_INSIDE_MAX:
-        made.legend(*_legend(made), loc="outside lower center", ncols=2, frameon=False, fontsize=8)
+        _legend_below(made)
     else:
         axes.legend(*_legend(made), frameon=False, fontsize=8)
     return made
 
 
 def shares_plot(panels: Mapping[str, Sequence[Line]], x_names: Sequence[str], y_label: str) -> "Figure":
-    """Small plots in a row, by their titles, over named places.  A line's place in its panel decides its look."""
+    """Return small plots by their titles, over named places, in a column as narrow as a phone.
+
+    A line's place in its panel decides its look.
+    """
     import matplotlib
     from matplotlib.figure import Figure
 
-    alone = len(panels) == 1
     with matplotlib.rc_context(_RC):
-        made = Figure(figsize=(3.3 * len(panels), 3.4 if alone else 3.1), layout="constrained")
-        for axes, (title, lines) in zip(made.subplots(1, len(panels), squeeze=False)[0], panels.items(), strict=True):
+        made = Figure(figsize=(3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
+        for axes, (title, lines) in zip(made.subplots(len(panels), squeeze=False).flat, panels.items(), strict=True):
             _draw(axes, lines)
             axes.set_title(title, fontsize=10)
             axes.set_xticks(range(len(x_names)), x_names)
-            axes.set(ylabel=y_label, xlim=(-0.3, len(x_names) - 0.7), ylim=(0, None))
+            axes.set(ylabel=y_label, xlim=(-0.3, len(x_names) - 0.7))
+            _from_zero(axes)
             axes.spines[["top", "right"]].set_visible(False)
-        handles, labels = _legend(made)
-        columns = 2 if alone else 3 * len(panels) - 3
-        made.legend(
-            handles, labels, loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
-        )
+        _legend_below(made)
     return made
+
+
+def _from_zero(axes: "Axes") -> None:
+    """Begin the y axis at zero, with room above the highest point.  A marker near zero may reach over the axis."""
+    axes.set_ylim(0, 1.1 * max(0.0, axes.dataLim.y1) or 1)
+    for line in axes.lines:
+        line.set(clip_on=False, in_layout=False)
 
 
 def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
@@ -192,7 +199,7 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
             continue
         color, marker = _COLORS[place % len(_COLORS)], _STYLES[place % (len(_STYLES) - 1)][0]
         if line.projected:
-            axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6)
+            axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6, marker=".")
             continue
         style: dict[str, Any] = {"color": color, "marker": marker, "markersize": 6}
         axes.errorbar(line.x, line.y, yerr=(line.low, line.high), label=line.label, linewidth=1.6, capsize=3, **style)
@@ -214,6 +221,18 @@ def _legend(made: "Figure") -> tuple[list[Any], list[str]]:
     return [found[label] for label in labels], labels
 
 
+def _legend_below(made: "Figure") -> None:
+    """Put the legend where it covers nothing, in two columns if they fit.  The figure grows by its height."""
+    for columns in (2, 1):
+        legend = made.legend(
+            *_legend(made), loc="outside lower center", ncols=columns, frameon=False, fontsize=8, columnspacing=1
+        )
+        if columns == 1 or legend.get_window_extent().width < 0.98 * made.bbox.width:
+            break
+        legend.remove()
+    made.set_figheight(made.get_figheight() + legend.get_window_extent().height / made.dpi)
+
+
 def bars_plot(
     names: Sequence[str], groups: Sequence[tuple[str, Sequence[float | None]]], title: str, y_label: str
 ) -> "Figure | None":
@@ -229,7 +248,7 @@ def bars_plot(
         axes.bar(at, heights, width, label=label, color=color, edgecolor="white", hatch=_HATCHES[place % len(_HATCHES)])
     axes.set_xticks(range(len(names)), names, rotation=45, ha="right")
     axes.grid(visible=False, axis="x")
-    axes.legend(frameon=False, fontsize=8)
+    _legend_below(made)
     return made
 
 

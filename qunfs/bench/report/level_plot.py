@@ -45,7 +45,7 @@ def plotted(table: Table) -> list[Measure]:
 
 
 def plot_of(table: Table, measures: Sequence[Measure]) -> "Figure":
-    """Some of those that can be :func:`plotted`, side by side."""
+    """Some of those that can be :func:`plotted`, one below the other."""
     require_matplotlib()
     panels = {_TITLES[measure]: _lines(table, measure) for measure in measures}
     names = [level.name.replace(", ", "\n").replace(" (", "\n(").replace("$", r"\$") for level in table.levels]

@@ -196,7 +196,7 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
         return None
     names = [part["operation"] for part in ours[0]["parts"]]
     groups: list[tuple[str, Sequence[float | None]]] = []
-    for one in ours[:4]:
+    for one in ours:
         values = {part["operation"]: part["latency_us"]["p50"] for part in one["parts"]}
         groups.append((f"b={one['b']}{_conditions(one, ours)}, median", [values.get(name) for name in names]))
     groups.append(("paper, b=1, mean", [paper.NFS_US.get(name) for name in names]))
