@@ -77,11 +77,48 @@ def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed
     assert "README.md differs" in script("build-figures", "--check", "--root", top).stderr
 
 
+@pytest.mark.parametrize("disturbed", [None, "fuse", "glusterfs", "passthrough", "directory"])
+def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_path, disturbed):
+    def one(variant, b=None, **more):
+        return record("work", b, variant=variant, disturbed=variant == disturbed, **more)
+
+    ours = one("fuse", 1, contents="local", share_of_glusterfs=1, share_of_passthrough=1)
+    save(document("work", [ours, *map(one, ("glusterfs", "passthrough", "directory"))]), tmp_path / "work.json")
+    top = checkout(tmp_path / "top", "summary")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    marked = {"fuse": "qunfs, defaults", "glusterfs": "speed, GlusterFS = 1", "passthrough": "speed, passthrough = 1"}
+    assert re.findall(r"\| ([^|]*) \\\*", page) == [name for variant, name in marked.items() if variant == disturbed]
+    assert ("Other programs" in page) == (disturbed in marked)
+
+
+def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_path):
+    runs = [
+        record("attack", variant=variant, work=work, attackers=count, goodput_share=1, disturbed=not count)
+        for variant, count in (("none", 0), ("barriers", 1))
+        for work in WORKS
+    ]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert "| 1 client, `b=1` \\* |" in (top / "README.md").read_text()
+
+
+@pytest.mark.parametrize("disturbed", [True, False])
+def test_the_plot_is_drawn_from_the_kept_results_and_says_if_they_were_disturbed(tmp_path, disturbed):
+    top = checkout(tmp_path, "plot")
+    (kept := top / "docs/figures").mkdir()
+    save(document("levels", [record("counter", 0, disturbed=disturbed), record("counter", 1)]), kept / "levels.json")
+    assert script("build-figures", "--root", top).returncode == 0
+    assert ("Other programs" in (top / "README.md").read_text()) == disturbed
+    assert ("disturbed" in (kept / "levels.svg").read_text()) == disturbed
+
+
 @needs_fuse
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("glusterd"), reason="needs root and glusterfs-server")
 def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
     (place := tmp_path / "place").mkdir()
-    size = ("--rounds=1", "--entries=10", "--files=10", "--transactions=10")
+    size = ("--rounds=1", "--attempts=1", "--entries=10", "--files=10", "--transactions=10")
     ended = script("measure-figures", tmp_path / "out", "--parts=work", *size, "--in", place)
     assert ended.returncode == 0, ended.stderr
     assert (list(place.iterdir()), processes_of(place), mounts.mounted_below(place)) == ([], [], [])
