@@ -108,6 +108,8 @@ TIERS: Final = {
     "fuse/test_hidden_callers.py": FULL,
     "fuse/test_hidden_callers.py::test_a_member_of_a_group_has_its_rights": QUICK,
     "fuse/test_kernel_decisions.py": FULL,
+    "fuse/test_large_directories.py": FULL,
+    "fuse/test_large_directories.py::test_a_program_that_goes_in_order_gets_batches[by inode]": QUICK,
     "fuse/test_many_mounts.py": LONG,
     "fuse/test_many_mounts.py::test_a_directory_is_removed_or_filled": FULL,
     "fuse/test_many_mounts.py::test_exclusive_creation_has_one_winner": FULL,

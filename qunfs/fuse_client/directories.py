@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
+from qunfs.fuse_client.prefetch import ANSWER_ENTRIES, Ahead, Page, Pages, Removals, named, shows_ids
 from qunfs.fuse_client.prefetch import PAGE_BYTES as PAGE_BYTES
-from qunfs.fuse_client.prefetch import Ahead, Page, Pages, Removals, named, shows_ids
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -46,6 +46,10 @@ class OpenDirectory:
     """This is set if the name cache believes those entries."""
     first: READDIR3res | None = None
     """The names of the first page are kept until the kernel asks for more than it has got at first."""
+    fetched: int = 0
+    """So many entries were fetched since the listing began."""
+    is_looked_up: bool = False
+    """This says whether a name in the directory was looked up while it was open, as ``ls -l`` does."""
 
     def drop_page(self) -> None:
         self.page, self.position, self.eof = (), {}, False
@@ -82,6 +86,11 @@ class Directories:
         for directory in self._open.get(obj, ()):
             directory.drop_page()
 
+    def looked_up(self, obj: int) -> None:
+        """Note that those who list a directory may be using the attributes of its entries."""
+        for directory in self._open.get(obj, ()):
+            directory.is_looked_up = True
+
     async def after(self, directory: OpenDirectory, cookie: int) -> tuple[Sequence[entryplus3], float]:
         """Return some entries after a cookie, and when they were asked for.  Cookie 0 reads the directory anew."""
         directory.first = None
@@ -112,7 +121,11 @@ class Directories:
         names = await self._service.page(who, obj, cookie, PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES)
         check(names.status)
         self.ahead.listed(who, names, walks=False)
-        self._turn_to(directory, cookie, await self.pages.complete(who, obj, names, asked))
+        directory.fetched = len(names.entries) + (directory.fetched if cookie else 0)
+        if directory.fetched > ANSWER_ENTRIES and not directory.is_looked_up:
+            self._turn_to(directory, cookie, self.pages.bare(obj, names, asked))
+        else:
+            self._turn_to(directory, cookie, await self.pages.complete(who, obj, names, asked))
 
     def _turn_to(self, directory: OpenDirectory, cookie: int, page: Page) -> None:
         names, entries = page.names, page.entries
@@ -126,6 +139,8 @@ class Directories:
             if names.eof and directory.mark is not None:
                 self._names.listed(directory.object, directory.mark)
             self.removals.listed(directory.object, names, is_first=cookie == 0)
+            if cookie or not names.eof:  # the attributes of a long listing expire before it ends
+                self.ahead.keep(directory.object, directory.credentials, names, cookie)
         directory.verifier, directory.first = names.cookieverf, None if cookie else names
         directory.page, directory.eof, directory.asked = entries, names.eof, page.asked
         directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}

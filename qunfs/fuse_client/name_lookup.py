@@ -101,6 +101,7 @@ class NameLookup:
         paths, dentries, arrival = self._paths, self._dentries, self._inodes.now()
         if dentries.at(parent, name) in paths.leaving and (kept := await self.kept(parent, name)):
             return kept
+        self._directories.looked_up(parent)
         walks_again = paths.walks_again(thread)
         try:
             cached = None if walks_again else await self._cached(parent, name, who, thread)

@@ -5,13 +5,15 @@ round trip brings their attributes and the directory's, whose ctime tells whethe
 """
 
 import math
+from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeGuard
 
 import trio
@@ -41,8 +43,8 @@ LATELY_S: Final = 1.0
 DOTS: Final = (b".", b"..")
 
 DIRECTORIES_MAX: Final = 1024
-NAMES_MAX: Final = 32_768
-"""So many names are kept at hand in all directories, in about 8 MiB."""
+NAMES_MAX: Final = 131_072
+"""So many names are kept at hand in all directories, in about 30 MiB.  du and find read 100,000 before they stat."""
 KEPT_S: Final = 10.0
 """Names that nobody has used by then are not worth a try."""
 
@@ -59,8 +61,12 @@ MISSES_MIN: Final = 3
 ENTRIES_FOR_MISS: Final = 16
 """Each such query costs about as much processor time as so many entries of a batch."""
 MISSES_LARGE: Final = 32
+"""So many misses pay for the next names of a directory of several pages, and for the first batch in its order."""
 LARGE_BYTES: Final = 256 * 1024
-"""After MISSES_LARGE misses, a directory of several pages is listed with the largest answer that replicas give."""
+ANSWER_ENTRIES: Final = 2048
+"""The largest answer has so many bytes and names.  The attributes of many more expire before all have come."""
+BATCH_ENTRIES: Final = 255
+"""So many entries fill a message together with their directory."""
 IN_A_ROW_S: Final = 0.25
 """Misses that are further apart would outlast the attributes that were fetched for them."""
 
@@ -79,6 +85,9 @@ TAKEN_ENTRIES_MAX: Final = 400
 
 _NEXT_REMOVAL: Final = 2.5
 """The next removal begins within so many round trips, since an update takes longer than a query."""
+
+_ORDERS: Final = (attrgetter("name"), attrgetter("cookie"), attrgetter("fileid"))
+"""Programs go through a directory by name, as it is listed, or like fts(3) by inode."""
 
 _Attributes = dict[int, fattr3 | None]
 
@@ -108,14 +117,15 @@ class Pages:
         """Add attributes to names that were just fetched."""
         return _page(obj, names, await self._attributes(who, obj, names), asked)
 
+    def bare(self, obj: int, names: READDIR3res, asked: float) -> Page:
+        """Leave names that were just fetched without attributes."""
+        return _page(obj, names, {}, asked)
+
     async def renew(self, who: Credentials, obj: int, names: READDIR3res) -> Page | None:
         """Add attributes to names of any age.  Return None if the directory or its permissions have changed."""
         asked = self._now()
         attributes = await self._attributes(who, obj, names, obj)
-        then, present = names.dir_attributes, attributes[obj]
-        if then is None or present is None or then.ctime != present.ctime:
-            return None
-        return _page(obj, names, attributes, asked)
+        return _page(obj, names, attributes, asked) if _is_unchanged(names, attributes[obj]) else None
 
     async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
         service, objects = self._service, [*more, *{entry.fileid for entry in named(names.entries)}]
@@ -166,20 +176,76 @@ class _Directory:
     """What is at hand of a directory, until this mount changes it."""
 
     who: Credentials
-    began: float
+    used: float
     names: READDIR3res | None = None
-    """These are the directory's first names."""
+    """These names follow each other in the listing, and held at one ctime."""
+    is_first_page: bool = True
+    """This says whether those are just the first page."""
+    orders: list[list[entry3]] = field(default_factory=lambda: [[] for _ in _ORDERS])
+    """These are the same names in each of _ORDERS.  They are sorted only when a miss needs them."""
     coming: trio.Event | None = None
     """This is set when the names that are being fetched have come, or will not."""
-    is_large: bool = False
-    """This says whether more than a page was asked for."""
     misses: int = 0
+    """This counts the misses in a row, and those that batches have saved."""
+    unspent: int = 0
+    """So many of them have come since names were last fetched."""
     missed: float = -math.inf
+    last: entry3 | None = None
+    """This is the entry at hand that was missed last."""
+    way: int = 0
+    """This is the number of the order that has explained that miss."""
+    batch: int = 0
+    """So many entries were fetched for it."""
     scanned: float = -math.inf
 
     @property
     def is_listed(self) -> bool:
         return self.names is not None or self.coming is not None
+
+    @property
+    def entries(self) -> tuple[entry3, ...]:
+        return () if self.names is None else self.names.entries
+
+    def add(self, cookie: int, names: READDIR3res) -> None:
+        """Take the names behind a cookie.  They replace those at hand, unless they continue them."""
+        held, kept = self.names, self.entries
+        if not (held and kept and kept[-1].cookie == cookie and _is_unchanged(held, names.dir_attributes)):
+            kept = ()
+        if (excess := len(kept) + len(names.entries) - NAMES_MAX) > 0:
+            kept = kept[excess + NAMES_MAX // 8 :]  # or each further page would have all names sorted anew
+        if len(kept) < len(self.entries):
+            self.orders = [[] for _ in _ORDERS]
+        self.names = names._replace(entries=kept + names.entries)
+        self.is_first_page = self.is_first_page and not cookie
+
+    def find(self, name: bytes) -> entry3 | None:
+        """Return the entry of a name, if it is at hand."""
+        for key, order in zip(_ORDERS, self.orders, strict=True):
+            if len(order) < len(self.entries):
+                order += self.entries[len(order) :]
+                order.sort(key=key)
+        place = bisect_left(self.orders[0], name, key=_ORDERS[0])
+        return next((entry for entry in self.orders[0][place : place + 1] if entry.name == name), None)
+
+    def follow(self, entry: entry3) -> tuple[int, list[entry3]]:
+        """Return how many entries a program has passed since its last miss, and a batch from this one on.
+
+        The batch is empty unless the entry comes soon after the last miss or its batch, in one of the orders.
+        """
+        last, steps = self.last or entry, {}
+        for way, (key, order) in enumerate(zip(_ORDERS, self.orders, strict=True)):
+            place = bisect_left(order, key(entry), key=key)
+            step = place - bisect_left(order, key(last), key=key)
+            if step > 0 and (skipped := step - (self.batch if way == self.way else 0)) <= ENTRIES_FOR_MISS:
+                steps[skipped] = way, step, order[place : place + BATCH_ENTRIES]
+        self.way, step, batch = steps[min(steps)] if steps else (0, 1, [])
+        self.last, self.batch = entry, 0
+        return step, batch
+
+
+def _is_unchanged(names: READDIR3res, present: fattr3 | None) -> bool:
+    """Return whether a directory is as it was when these names were fetched."""
+    return names.dir_attributes is not None and present is not None and names.dir_attributes.ctime == present.ctime
 
 
 @dataclass(eq=False, slots=True)
@@ -242,17 +308,18 @@ class Ahead:
     def drop(self, obj: int) -> None:
         """Forget what is at hand of a directory, and what is on its way."""
         directory = self._directories.pop(obj, None)
-        if directory is not None and directory.names is not None:
-            self._names -= len(directory.names.entries)
+        if directory is not None:
+            self._names -= len(directory.entries)
 
-    def keep(self, obj: int, who: Credentials, names: READDIR3res) -> None:
-        """Keep a first page that will probably be wanted again."""
+    def keep(self, obj: int, who: Credentials, names: READDIR3res, cookie: int = 0) -> None:
+        """Keep the page behind a cookie, which will probably be wanted again."""
         if not self._files.write_back.lease_on(obj):
-            self._hold(obj, self._begin(obj, who), names)
+            directory = self._find(obj, who) if cookie else None
+            self._hold(obj, directory or self._begin(obj, who), cookie, names)
 
     def _find(self, obj: int, who: Credentials) -> _Directory | None:
         directory = self._directories.get(obj)
-        is_of_use = directory is not None and directory.who == who and self._now() - directory.began < KEPT_S
+        is_of_use = directory is not None and directory.who == who and self._now() - directory.used < KEPT_S
         return directory if is_of_use else None
 
     def _begin(self, obj: int, who: Credentials) -> _Directory:
@@ -262,30 +329,39 @@ class Ahead:
         directory = self._directories[obj] = _Directory(who, self._now())
         return directory
 
-    def _hold(self, obj: int, directory: _Directory, names: READDIR3res) -> None:
+    def _hold(self, obj: int, directory: _Directory, cookie: int, names: READDIR3res) -> None:
         if self._directories.get(obj) is not directory or not shows_ids(names.dir_attributes, directory.who):
             return
-        self._names += len(names.entries) - (0 if directory.names is None else len(directory.names.entries))
-        directory.names = names
+        self._names -= len(directory.entries)
+        directory.add(cookie, names)
+        self._names += len(directory.entries)
+        self._use(obj, directory)
         while self._names > NAMES_MAX:
             self.drop(next(iter(self._directories)))
 
+    def _use(self, obj: int, directory: _Directory) -> None:
+        directory.used = self._now()
+        self._directories.move_to_end(obj)
+
     def _list(self, obj: int, directory: _Directory) -> None:
-        who, coming = directory.who, trio.Event()
+        """Fetch the first page, or else the names behind those at hand.  Behind the last come the first."""
+        who, held, coming = directory.who, directory.names, trio.Event()
+        cookie = 0 if held is None or held.eof else held.entries[-1].cookie
 
         async def fetch() -> None:
             try:
-                if directory.is_large:
-                    names = await self._service.readdir(who, obj, 0, COOKIE_VERIFIER, LARGE_BYTES)
-                else:
+                if held is None:
                     names = await self._service.page(who, obj, 0, PAGE_BYTES)
+                else:
+                    names = await self._service.readdir(who, obj, cookie, COOKIE_VERIFIER, LARGE_BYTES)
                 if names.status is nfsstat3.NFS3_OK:
-                    self._hold(obj, directory, names)
+                    self._hold(obj, directory, cookie, names)
             finally:
                 coming.set()
 
-        if self.start(fetch):
-            directory.coming = coming
+        if (directory.coming is None or directory.coming.is_set()) and self.start(fetch):
+            directory.coming, directory.unspent = coming, 0
+            directory.is_first_page = held is None
 
     async def _renewed(self, obj: int, directory: _Directory, names: READDIR3res) -> Page | None:
         """Renew a page, unless this mount changes the directory or gets a lock meanwhile."""
@@ -335,7 +411,7 @@ class Ahead:
             return None
         await _until_come(directory)
         names = directory.names
-        if names is None or directory.is_large:
+        if names is None or not directory.is_first_page:
             return None
         self.listed(directory.who, names, walks=True)
         page = await self._renewed(obj, directory, names)
@@ -345,9 +421,9 @@ class Ahead:
     # --- programs that know the names ---------------------------------------------------------------------------------
 
     async def missed(self, obj: int, name: bytes, who: Credentials, thread: int) -> bool:
-        """Count a miss of the caches, and return whether all entries of the directory were fetched for it.
+        """Count a miss of the caches, and return whether a batch with its entry was fetched for it.
 
-        Fetching them takes the round trip that the request would have taken.
+        The batch takes the round trip that the request would have taken.
         """
         files, now = self._files, self._now()
         if not (files.names.is_believed and files.inodes.left(now)) or files.write_back.lease_on(obj):
@@ -357,31 +433,36 @@ class Ahead:
         directory = self._find(obj, who) or self._begin(obj, who)
         if files.inodes.left(directory.scanned):
             return False
-        if now - directory.missed > IN_A_ROW_S:
+        names, entry = directory.names, directory.find(name)
+        passed, batch = (1, []) if entry is None else directory.follow(entry)
+        if now - directory.missed > IN_A_ROW_S * passed:
             goes_on = self._pages.is_far and now - self._scanned < IN_A_ROW_S  # from the last directory to this one
-            directory.misses = MISSES_MIN if goes_on else 0
-        directory.misses += 1
-        directory.missed = now
-        names = directory.names
-        if names is None or not names.eof:
-            if not directory.is_listed and directory.misses >= MISSES_MIN:
-                self._list(obj, directory)
-            elif names is not None and directory.misses >= MISSES_LARGE and not directory.is_large:
-                directory.is_large = True
+            directory.misses, directory.unspent, passed = MISSES_MIN if goes_on else 0, 0, 1
+        directory.misses += passed
+        directory.unspent += passed
+        directory.missed, count = now, len(directory.entries)
+        if names is None or entry is None:
+            is_paid = directory.unspent >= max(MISSES_LARGE, count // BATCH_ENTRIES)  # more names take longer to sort
+            if is_paid if directory.is_listed else directory.misses >= MISSES_MIN:
                 self._list(obj, directory)
             return False
-        if directory.misses < MISSES_MIN or directory.misses * ENTRIES_FOR_MISS < len(names.entries):
+        if batch and directory.misses >= MISSES_LARGE:
+            return await self._scan(obj, directory, names._replace(entries=tuple(batch)))
+        if not names.eof or count > ANSWER_ENTRIES or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):
             return False
-        return any(entry.name == name for entry in names.entries) and await self._scan(obj, directory, names)
+        directory.scanned = now
+        return await self._scan(obj, directory, names)
 
     def found_nothing(self, obj: int) -> None:
         """Take a miss back, because a missing name is looked up every time, whatever is at hand."""
         directory = self._directories.get(obj)
         if directory is not None and directory.misses:
             directory.misses -= 1
+            directory.unspent -= 1
 
     async def _scan(self, obj: int, directory: _Directory, names: READDIR3res) -> bool:
-        directory.scanned = self._now()
+        directory.batch = len(names.entries)
+        self._use(obj, directory)
         self.listed(directory.who, names, walks=True)
         if siblings := self._unopened.get(obj):
             self._list_some(siblings)
@@ -483,9 +564,15 @@ class Removals:
         return bool(write_back.lease_on(directory)) or 1 < len(entries) <= TAKEN_ENTRIES_MAX
 
     async def _fetch_histories(self, objects: list[int], who: Credentials) -> None:
-        service = self._service
+        """The attributes that come along serve the lookups of entries which were listed without."""
+        service, asked = self._service, self._files.inodes.now()
+
+        async def fetch(batch: list[int]) -> None:
+            for attributes in (await service.attributes_of(who, batch, for_update=True)).values():
+                self._files.learn(attributes, asked)
+
         batches = service.batches(obj for obj in objects if not service.can_update(obj))
-        await together(*[partial(service.attributes_of, who, batch, for_update=True) for batch in batches])
+        await together(*[partial(fetch, batch) for batch in batches])
 
     def _confirm_path(self, directory: int, who: Credentials, thread: int, paths: Paths) -> None:
         """Ask for the directories on the path beside this removal, if the next one would have to wait for any."""
