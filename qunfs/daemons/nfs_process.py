@@ -105,7 +105,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
             async with (
                 block_access(request.cluster, request.client) as (blocks, way),
                 writing_back(core, mode, request.contents, store.identity, outbox_of(core, way)) as write_back,
-                store.syncing.running(),
+                store.serving(),
                 replicating(way, request.contents, write_back.outbox) as replication,
                 server_locks(
                     service, client.index, store, partial(FileData, gathering=write_back, replication=replication)

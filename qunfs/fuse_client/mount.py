@@ -127,7 +127,7 @@ async def serve(
         try:
             async with (
                 writing_back(client, mode, contents, store.identity, outbox_of(client, blocks)) as write_back,
-                store.syncing.running(),
+                store.serving(),
                 replicating(blocks, contents, write_back.outbox, for_mount=True) as replication,
             ):
                 await write_back.recover(service, store)

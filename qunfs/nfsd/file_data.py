@@ -86,9 +86,9 @@ class FileData:
         """It changes with each loss of writes, so that clients send those again that they have not seen committed."""
         return (self._first_verifier + self._files.errors.count).to_bytes(VERIFIER_BYTES)
 
-    def statvfs(self) -> os.statvfs_result:
+    async def statvfs(self) -> os.statvfs_result:
         """The room for contents."""
-        return self._layer.contents.statvfs()
+        return await self._layer.statvfs()
 
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
         """Attributes from the replicas, with the writes that this server had acknowledged and they did not know."""

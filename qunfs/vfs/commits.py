@@ -273,7 +273,7 @@ class Contents(ABC):
                 file.local.note_mended(0)
         finally:
             if old is not None:
-                os.close(old)
+                self._store.freeing.later(os.close, old)
             if is_unsaved and not file.dirty:
                 self._errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
 

@@ -1,6 +1,7 @@
 """The table of open files, and attributes as they are seen here: the service's, with local changes laid over."""
 
 import logging
+import os
 import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -118,6 +119,8 @@ class Files:
         """Count one user less.  The last one takes the file out of the table."""
         if file.users == 1:  # This comes first, because closing the contents may fail.
             self._open.pop(file.object, None)
+            if file.removed:
+                file.local.close(partial(self._contents.freeing.later, os.close))
         if file.unpin() and file.removed:
             self._forget(file.object)
 

@@ -8,7 +8,7 @@
     FOLDER/unsaved         replicated files with writes in memory: see write_errors.py
     FOLDER/data/XX/ID      the contents of object ID (16 hexadecimal digits), XX being its last two
     FOLDER/spare/N         an empty file that lay below data and may do so again, N being 0, 1, 2 ...
-    FOLDER/spare/removed-ID  the contents of a removed object that the kernel may still ask for
+    FOLDER/spare/removed-N the contents of a removed object that the kernel may still ask for, or yet to be freed
 
 A content file's sticky bit, its *mark*, says that it holds changes which the attribute object has not been told about
 and which its size does not betray.  The bit is set before the first such write and cleared after the SETATTR, so that
@@ -35,15 +35,18 @@ import fcntl
 import os
 import stat
 import struct
+import threading
 import uuid
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from enum import Enum, auto
+from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.freeing import NO_ROOM, Freeing
 from qunfs.vfs.power_cuts import PowerCuts, Syncing, forget_appends, true_size
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
@@ -55,8 +58,6 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
 """A stamp has the object, since a spare file keeps its stamp, and the fields of :class:`Stamp`."""
-
-_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 
 SPARES_MAX: Final = 1024
 """So many spare files are kept, each with an inode and no blocks.  Creations and removals that alternate need a few
@@ -92,13 +93,24 @@ class ContentStore:
             self._data = os.fspath(folder / "data")
             self._spare = os.fspath(folder / "spare")
             self._spares = self._count_spares()
+            self._counting = threading.Lock()
+            """This is held while the spare files change, because the freeing thread adds to them."""
             self._aside: dict[int, str] = {}
+            self._numbers = count()
+            self.freeing: Final = Freeing()
             self._was_read_only = False
             self.cuts: Final = PowerCuts(folder)
             self.syncing: Final = Syncing(folder, self._path, self.cuts)
         except BaseException:
             os.close(self._lock_fd)
             raise
+
+    @contextlib.asynccontextmanager
+    async def serving(self) -> AsyncIterator[None]:
+        """Sync and free in the background, for as long as a request loop uses the folder."""
+        async with self.syncing.running():
+            with self.freeing.running():
+                yield
 
     def _take_lock(self, folder: Path) -> None:
         try:
@@ -161,9 +173,9 @@ class ContentStore:
         path = self._path(obj)
         self.syncing.changed(path.rpartition("/")[0])
         try:
-            return self._create(path, is_new)
+            return self.freeing.with_room(self._create, path, is_new)
         except OSError as error:
-            if error.errno not in _NO_ROOM or not self._spares:
+            if error.errno not in NO_ROOM or not self._spares:
                 raise
             self._drop_spares()  # the disk may be out of inodes, and these have one each
             return self._create(path, is_new)
@@ -178,7 +190,8 @@ class ContentStore:
             return self._create_in_folder(path, is_new)
 
     def _create_in_folder(self, path: str, is_new: bool) -> int:
-        fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
+        with self._counting:
+            fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
         return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
 
     async def sync(self, obj: int) -> None:
@@ -195,42 +208,52 @@ class ContentStore:
 
     def set_aside(self, obj: int) -> None:
         """Keep the contents of a removed object until they are discarded or detached, or until the next start."""
-        aside = f"{self._spare}/removed-{obj:016x}"
         self.syncing.removed(obj)
-        with contextlib.suppress(OSError):  # there are none, or they stay where they are
-            os.rename(self._path(obj), aside)
-            self._aside[obj] = aside
+        if obj not in self._aside:
+            aside = f"{self._spare}/removed-{next(self._numbers)}"
+            with contextlib.suppress(OSError):  # there are none, or they stay where they are
+                os.rename(self._path(obj), aside)
+                self._aside[obj] = aside
 
     def discard(self, obj: int) -> None:
         """Remove an object's contents.  No descriptor may be open, since their file may serve another object."""
-        path = self._path(obj)
-        self._aside.pop(obj, None)
-        self.syncing.removed(obj)
-        if self._spares >= SPARES_MAX or not self._retire(path):
-            _unlink(path)
+        self.set_aside(obj)
+        if obj in self._aside:
+            self.freeing.later(self._free, self._aside.pop(obj))
+        else:
+            self.detach(obj)
 
     def detach(self, obj: int) -> None:
-        """Remove an object's contents; descriptors of them stay good."""
+        """Remove an object's contents; descriptors of them stay good.  Closing the last one frees their blocks."""
+        path = self._aside.pop(obj, self._path(obj))
         self.syncing.removed(obj)
-        _unlink(self._aside.pop(obj, self._path(obj)))
+        with contextlib.ExitStack() as afterwards:
+            with contextlib.suppress(OSError):  # there are none, or no more descriptors
+                afterwards.callback(self.freeing.later, os.close, os.open(path, os.O_PATH | os.O_CLOEXEC))
+            _unlink(path)
 
     # --- spare files ------------------------------------------------------------------------------------------------
 
     def _count_spares(self) -> int:
         """Count the spare files that an earlier mount has left.  Remove those behind a gap or beyond the limit."""
         found = set(os.listdir(self._spare))
-        count = 0
-        while count < SPARES_MAX and str(count) in found:
-            count += 1
-        for name in found.difference(map(str, range(count))):
+        spares = 0
+        while spares < SPARES_MAX and str(spares) in found:
+            spares += 1
+        for name in found.difference(map(str, range(spares))):
             with contextlib.suppress(OSError):  # it counts for nothing, and a later spare may replace it
                 os.unlink(f"{self._spare}/{name}")
-        return count
+        return spares
 
     def _drop_spares(self) -> None:
-        while self._spares:
-            self._spares -= 1
-            _unlink(f"{self._spare}/{self._spares}")
+        with self._counting:
+            while self._spares:
+                self._spares -= 1
+                _unlink(f"{self._spare}/{self._spares}")
+
+    def _free(self, path: str) -> None:
+        if self._spares >= SPARES_MAX or not self._retire(path):
+            _unlink(path)
 
     def _retire(self, path: str) -> bool:
         """Make a content file the last spare one, if it can be."""
@@ -242,13 +265,14 @@ class ContentStore:
                 return False
             if status.st_size or status.st_blocks:  # an empty file may have reserved space
                 os.ftruncate(fd, 0)
-            os.rename(path, f"{self._spare}/{self._spares}")
+            with self._counting:
+                os.rename(path, f"{self._spare}/{self._spares}")
+                self._spares += 1
         except OSError:  # gone, or no more descriptors, or no room for a name; removal may still succeed
             return False
         finally:
             if fd is not None:
                 os.close(fd)
-        self._spares += 1
         return True
 
     def _reuse(self, path: str) -> int | None:

@@ -207,6 +207,11 @@ class FileLayer:
         await self.admit(handle)
         return data
 
+    async def statvfs(self) -> os.statvfs_result:
+        """Return the room for contents, with that of all files that were removed before."""
+        await self._store.freeing.finished()
+        return self.contents.statvfs()
+
     async def admit(self, handle: Handle) -> None:
         """Wait while the locks of a handle's user are in doubt.  Raises LockLost."""
         uid, obj = handle.credentials.uid, handle.file.object

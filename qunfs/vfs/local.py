@@ -170,6 +170,8 @@ class LocalContents(Contents):
         self._files.require_here(file)
         if file.local.fd is None or not self._files.is_here(file.known):
             return b""
+        if file.local.cutting:  # The new size may show before the thread has cut the rest off.
+            size = min(size, max(0, file.size - offset))
         try:
             data = read_all(file.local.fd, size, offset, None if file.dirty or file.removed else file.known.size)
         except OSError as error:
@@ -192,15 +194,15 @@ class LocalContents(Contents):
 
     def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
         self.write(handle, 0, b"")
-        fd, fallocate = self._descriptor(handle.file), getattr(_LIBC, "fallocate64", _LIBC.fallocate)
+        fd = self._descriptor(handle.file)
         forget_appends(fd)
-        if fallocate(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
-            if (code := ctypes.get_errno()) == errno.EOPNOTSUPP:
-                raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
-            raise OSError(code, os.strerror(code))
+        self._store.freeing.with_room(_allocate, fd, mode, offset, length)
         return True
 
     def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
+        return self._store.freeing.with_room(self._write, handle, offset, data, appends)
+
+    def _write(self, handle: Handle, offset: int, data: bytes, appends: bool) -> int:
         file, size = handle.file, len(data)
         self._files.require_here(file, to_change=True)
         try:
@@ -321,22 +323,23 @@ class LocalContents(Contents):
             changes = file.changes
             if fd is not None and size > before:
                 os.ftruncate(fd, size)
-            if (
-                fd is not None
-                and size < before <= file.known.size
-                and not (file.dirty or file.local.marked or file.removed)
-            ):
-                mark_cut(fd)
-                file.local.cut = True
-            if file.removed:
-                if fd is not None and size < before:  # a queued removal may yet be lost
-                    mark(fd)
-                    file.local.marked, file.local.cut = True, False
-                file.note_change(who, self._files.now_ns())
-            else:
-                await self._send_size(file, new, who, before, granted, guard)
-            if file.local.fd is not None and size < before:  # It is closed if the removed file is another store's.
-                self._cut(file, file.local.fd, size, who)
+            with _cutting(file):
+                if (
+                    fd is not None
+                    and size < before <= file.known.size
+                    and not (file.dirty or file.local.marked or file.removed)
+                ):
+                    mark_cut(fd)
+                    file.local.cut = True
+                if file.removed:
+                    if fd is not None and size < before:  # a queued removal may yet be lost
+                        mark(fd)
+                        file.local.marked, file.local.cut = True, False
+                    file.note_change(who, self._files.now_ns())
+                else:
+                    await self._send_size(file, new, who, before, granted, guard)
+                if file.local.fd is not None and size < before:  # It is closed if the removed file is another store's.
+                    await self._cut(file, file.local.fd, size, who)
             file.settle(changes)
             if 0 < size < before:  # after a power cut, a lost truncation would look like a lost rewrite
                 with suppress(OSError):  # it is done, and the next fsync tells
@@ -351,11 +354,11 @@ class LocalContents(Contents):
         with suppress(StatusError):  # the truncation may succeed all the same, and supersedes them
             await self._send_changes(file)
 
-    def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
+    async def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
         """Have contents as long as the attribute object says by now.  If that fails, the file is dirty."""
         try:
             if size_of(fd) > size:  # learning the new size may have cut them
-                shorten(fd, file.object, size, file.known.ctime)
+                await self._store.freeing.now(shorten, fd, file.object, size, file.known.ctime)
         except OSError:
             file.note_change(who, self._files.now_ns())
             raise
@@ -385,6 +388,23 @@ class LocalContents(Contents):
                 unmark(file.local.fd)
                 file.local.cut = False
             raise
+
+
+@contextmanager
+def _cutting(file: OpenFile) -> Iterator[None]:
+    """Keep the replicas' answer from cutting the contents in the request loop, unless an earlier cut is in doubt."""
+    file.local.cutting = not file.local.cut
+    try:
+        yield
+    finally:
+        file.local.cutting = False
+
+
+def _allocate(fd: int, mode: int, offset: int, length: int) -> None:
+    if getattr(_LIBC, "fallocate64", _LIBC.fallocate)(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
+        if (code := ctypes.get_errno()) == errno.EOPNOTSUPP:
+            raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
+        raise OSError(code, os.strerror(code))
 
 
 def _require_whole(file: OpenFile, fd: int | None, found: Found, kept: int | None) -> None:

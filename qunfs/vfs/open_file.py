@@ -48,6 +48,8 @@ class LocalState:
     """This says whether the contents file is marked as having uncommitted writes (see folder.py)."""
     cut: bool = False
     """This says whether the contents file is marked as being truncated (see folder.py)."""
+    cutting: bool = False
+    """This says whether a request waits for the only truncation that is under way, and will cut the contents itself."""
     mending: bool = False
     """This says whether changes are being told that an earlier mount had not committed."""
     mended_from: int | None = None
@@ -68,11 +70,11 @@ class LocalState:
         """The contents are longer than this size, which is all that a kernel may know."""
         self.mended_from = size
 
-    def close(self) -> None:
-        """Give up the descriptor."""
+    def close(self, close: Callable[[int], None] | None = None) -> None:
+        """Give up the descriptor, to ``close`` if that is given."""
         fd, self.fd = self.fd, None
         if fd is not None:
-            os.close(fd)  # for good, even if it fails
+            (close or os.close)(fd)  # for good, even if it fails
 
 
 @dataclass(eq=False, slots=True)
@@ -333,7 +335,12 @@ class OpenFile:
     def catch_up(self) -> None:
         """Cut off what a truncation has cut whose answer nobody waited for."""
         fd = self.local.fd
-        if self.local.cut and fd is not None and not self.dirty and end_of(fd) > self.known.size:
+        if (
+            self.local.cut
+            and fd is not None
+            and not (self.dirty or self.local.cutting)
+            and end_of(fd) > self.known.size
+        ):
             with suppress(OSError):  # as long as the disk is read-only
                 shorten(fd, self.object, self.known.size, self.known.ctime)
 

@@ -229,7 +229,7 @@ def crash_before(monkeypatch, number):
     return made
 
 
-@pytest.mark.parametrize("number", range(16))
+@pytest.mark.parametrize("number", range(17))
 def test_a_crash_while_a_file_changes_hands(folder, monkeypatch, number):
     """Whatever is under an object's name afterwards: its own bytes, or none."""
     store = ContentStore(folder)
@@ -243,7 +243,7 @@ def test_a_crash_while_a_file_changes_hands(folder, monkeypatch, number):
         except Crash:
             ended = False
     if ended:
-        assert made == ["open", "fstat", "ftruncate", "rename", "close", *CREATION]
+        assert made == ["rename", "open", "fstat", "ftruncate", "rename", "close", *CREATION]
         os.close(fd)
     os.close(store._lock_fd)  # as the end of the process does
     again = ContentStore(folder)
