@@ -447,6 +447,7 @@ class Ahead:
                 self._list(obj, directory)
             return False
         if batch and directory.misses >= MISSES_LARGE:
+            directory.misses -= len(batch) // ENTRIES_FOR_MISS  # so batches that save less than they cost get rare
             return await self._scan(obj, directory, names._replace(entries=tuple(batch)))
         if not names.eof or count > ANSWER_ENTRIES or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):
             return False

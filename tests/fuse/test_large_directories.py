@@ -203,3 +203,10 @@ def test_entries_without_attributes_have_their_inode_and_type(mounter, namespace
     found = {path.name: (path.stat().st_ino, path.is_dir()) for path in second.path.iterdir()}
     assert listed == found
     assert len(listed) == prefetch.ANSWER_ENTRIES + 100
+
+
+async def test_batches_that_expire_unused_cost_no_more_than_the_misses(site, autojump_clock):
+    await site.fill(3000)
+    await site.list_long_ago()
+    await site.stat_each(site.ordered("listed")[:100], pause_s=0.2)
+    assert site.asked()["attr.getattr"] <= 100 * (1 + prefetch.ENTRIES_FOR_MISS)
