@@ -10,6 +10,7 @@ from qunfs.base.exception_groups import main_error
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
+from qunfs.protocol.client.passes import View
 
 ANSWER_SECONDS_MAX: Final = 3.0
 
@@ -67,7 +68,7 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
     """Run work with a new client.  An error is raised as itself, and not in a group."""
 
     async def run() -> T:
-        async with open_client(loaded, client, REGISTRY) as core:
+        async with open_client(loaded, client, REGISTRY, view=View.REPLICAS) as core:
             return await work(core)
 
     try:

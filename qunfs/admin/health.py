@@ -27,6 +27,7 @@ from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
 from qunfs.host import mounts
 from qunfs.objects import REGISTRY
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.upkeep import records
 from qunfs.upkeep.schedule import Record
@@ -105,7 +106,10 @@ class _Check:
         async def probe() -> None:
             self._failure = await probe_names(core, self._client, self._seconds)
 
-        async with open_client(self._loaded, self._client.name, REGISTRY) as core, trio.open_nursery() as nursery:
+        async with (
+            open_client(self._loaded, self._client.name, REGISTRY, view=View.REPLICAS) as core,
+            trio.open_nursery() as nursery,
+        ):
             nursery.start_soon(probe)
             status = await status_through(core, self._seconds)
         known = suspects(status, mounts.records(self._loaded))

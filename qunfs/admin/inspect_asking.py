@@ -18,6 +18,7 @@ from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
@@ -62,7 +63,7 @@ class _Asker:
         async def ask_one(server: int) -> None:
             reply = await self._core.ask(server, Query((QueryItem((obj,), (b"",), wire),)), ANSWER_SECONDS_MAX)
             if isinstance(reply, QueryReply) and reply.results and reply.results[0].histories:
-                results[server] = reply.results[0]
+                results[server] = _without_leases(reply.results[0])
 
         async with trio.open_nursery() as nursery:
             for server in self._servers:
@@ -92,6 +93,13 @@ class _Asker:
         if isinstance(found, str):
             raise LocalError(f"{path}: {found}")
         return found
+
+
+def _without_leases(result: QueryResult) -> QueryResult:
+    """Return the method's own answer, whatever a holder may have queued."""
+    if result.code is not Code.DELEGATED or len(result.answer) < 2:
+        return result
+    return result._replace(answer=split_leases(result.answer)[2])
 
 
 def _found_in(answer: bytes) -> int | str:

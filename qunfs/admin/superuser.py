@@ -12,6 +12,7 @@ from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
+from qunfs.protocol.client.passes import View
 from qunfs.scan.census import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER
 
@@ -31,6 +32,7 @@ def run_as(
     wait: float,
     on_progress: Callable[[str], None],
     work: Callable[[QuClient, MetadataService], Awaitable[T]],
+    view: View = View.REPLICAS,
 ) -> T | None:
     """Run work as a client and return its result, or None if somebody has interrupted it.
 
@@ -45,7 +47,7 @@ def run_as(
 
     async def run() -> T | None:
         result: T | None = None
-        async with open_client(loaded, name, REGISTRY, OBJECTS_KEPT) as core, trio.open_nursery() as nursery:
+        async with open_client(loaded, name, REGISTRY, OBJECTS_KEPT, view) as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)
             await read_root(core, service, SUPERUSER, wait, on_progress)

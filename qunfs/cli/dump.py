@@ -56,6 +56,7 @@ def dump(
     from qunfs import cluster
     from qunfs.admin.credentials import superuser_of
     from qunfs.admin.superuser import run_as
+    from qunfs.protocol.client.passes import View
 
     with working(EXIT_FAILED) as on_progress:
         loaded = cluster.load(directory)
@@ -70,7 +71,7 @@ def dump(
                     say("warning: a dump leaves out the objects of your own types")
                 return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
 
-            written = finished(run_as(loaded, name, wait, on_progress, work))
+            written = finished(run_as(loaded, name, wait, on_progress, work, View.START))
     for line in litter_lines(loaded, written.litter):
         say(line)
     _tell(written)

@@ -86,6 +86,7 @@ def _run(
     """Run the check and return its report, or None if it was interrupted.  Raises QunfsError, possibly in a group."""
     from qunfs.admin.superuser import run_as
     from qunfs.fsck.check import Check
+    from qunfs.protocol.client.passes import View
     from qunfs.vfs.belonging import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":
@@ -97,7 +98,7 @@ def _run(
             await check_copies(core, name, repair, on_progress, report)
         return report
 
-    return run_as(loaded, name, wait, on_progress, check)
+    return run_as(loaded, name, wait, on_progress, check, View.START)
 
 
 def as_object(report: "Report") -> dict[str, Any]:

@@ -80,8 +80,8 @@ class Holder(StandIn):
         self._sent: dict[int, _Request] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
         """By ticket, what follows an operation that no caller has asked for."""
-        self._holding = self._returning = 0
-        """The tickets of keeping a lease and of giving it back."""
+        self._holding = self._stepping = self._returning = 0
+        """The tickets of keeping a lease, of its next step, and of giving it back."""
         self._updates_of: dict[int, int] = {}
         self._made: deque[int] = deque(maxlen=_MADE_MAX)
         """The last directories that were made without a lease."""
@@ -297,8 +297,9 @@ class Holder(StandIn):
 
     def _ask_for_more(self, call: Call) -> None:
         """After an update: open a lease, or take an object that this mount keeps changing."""
+        self.tenure.written_through += 1
         if not self._holding and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
-            self._holding = self._submit(self.tenure.hold(call.credentials), self._now)
+            self._holding = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
             self._own[self._holding] = self._lease_ended
         if not self.tenure.lease or self.tenure.copies.has(call.home):
             return
@@ -333,9 +334,15 @@ class Holder(StandIn):
         due = self.chain_due()
         if due is not None and due <= self._now:
             self._send_chain()
+        if not self._stepping and self.tenure.wants_step(not self.backlog.entries):
+            self._stepping = self._submit(self.tenure.step(), self._now)
+            self._own[self._stepping] = self._stepped
         if self.tenure.owed and not self._returning and self._may_give_back():
             self._returning = self._submit(self.tenure.give_back(), self._now)
             self._own[self._returning] = self._given_back
+
+    def _stepped(self, _completion: Completion) -> None:
+        self._stepping = 0
 
     def _may_give_back(self) -> bool:
         return not self.tenure.lease and not self.is_lease_needed() and not self.backlog.entries

@@ -156,7 +156,7 @@ class StandIn(Client):
         return run if run.code is Code.OK or run.code is Code.FAILED else None
 
     def _may_gather(self, call: Call) -> bool:
-        if self._mode is not Mode.ASYNC and call.home not in self.deferred:
+        if self._now < self.tenure.queues_from or (self._mode is not Mode.ASYNC and call.home not in self.deferred):
             return False
         has_room = not self.is_full() and not self._context.shortage.prevents_growth(self.rpc.here)
         return has_room and not call.everyone and self._knows(call)

@@ -1,14 +1,14 @@
-"""A mount's leases, one after the other: opening one, checking it, and giving it back."""
+"""A mount's leases, one after the other: opening one, checking it, answering readers, and giving it back."""
 
+from math import inf
 from typing import Final
 
-import msgpack
-
-from qunfs.delegation.copies import Copies
+from qunfs.delegation.copies import Copies, split_report
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.update import update
+from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.lease import (
     CHECK,
     LEASE_S,
@@ -16,12 +16,20 @@ from qunfs.protocol.model.lease import (
     OPEN,
     REPORT,
     RETURN,
+    STEP,
+    THROUGH_S,
+    LeaseRow,
     LeaseState,
+    Stage,
     new_lease,
+    next_serial,
     object_of,
     serial_of,
+    unpack_lease_row,
+    writes_back,
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.packing import pack
 
 CHECK_S: Final = 0.2
 """How often the holder looks for a recall; another client waits about that long."""
@@ -32,6 +40,9 @@ UPDATES_BEFORE: Final = 16
 PAUSE_FIRST_S: Final = 10.0
 PAUSE_MAX_S: Final = 640.0
 """Without a lease after a recall, twice as long each time: mounts that share their files do better without."""
+THROUGH_FIRST: Final = 16
+THROUGH_MAX: Final = 512
+"""So many updates are written through for a reader, and twice as many each time that one asks again at once."""
 _LEASE_NS: Final = int(LEASE_S * 1e9)
 
 
@@ -51,6 +62,13 @@ class Tenure:
         self._checked, self._checked_ns = 0.0, 0
         self._updates = 0
         self._not_before, self._pause_s = 0.0, PAUSE_FIRST_S
+        self._row = LeaseRow(0, int(LeaseState.RETURNED), 0)
+        """This is the latest that the lease object has said of the present lease."""
+        self.queues_from = inf
+        """From this time on no reader relies on the holder to write through."""
+        self._through = THROUGH_FIRST
+        self.written_through = 0
+        """The holder counts here the updates that it has sent at once since a reader asked."""
 
     def is_valid(self, now: float, wall_ns: int) -> bool:
         """Whether no correct client can have changed a delegated object.  Only the wall clock runs during a suspend."""
@@ -61,15 +79,15 @@ class Tenure:
         self._updates += 1
         return (writes_back or self._updates >= UPDATES_BEFORE) and now >= self._not_before and not self.owed
 
-    def hold(self, credentials: Credentials) -> Running:
+    def hold(self, credentials: Credentials, is_to_write_back: bool = False) -> Running:
         """Open a lease and check it, until it is recalled, idle or ended."""
         context, self._credentials = self._context, credentials
         last = new_lease(context.identity.client, self._tag, 0)
-        serial, state = yield from self._check(last)
-        if state != LeaseState.RETURNED:  # its mount was killed, or works with a copy of this contents folder
-            last = new_lease(context.identity.client, self._tag, serial)
+        row: LeaseRow = yield from self._check(last)
+        if row.state != LeaseState.RETURNED:  # its mount was killed, or works with a copy of this contents folder
+            last = new_lease(context.identity.client, self._tag, row.serial)
             yield from Recalls(context, update, credentials).wait_for(last)
-        lease = new_lease(context.identity.client, self._tag, serial + 1)
+        lease = new_lease(context.identity.client, self._tag, next_serial(row.serial, is_to_write_back))
         asked, asked_ns = context.now(), context.wall_ns()
         answer = yield from update(context, self._call(OPEN, lease))
         yield Leave()
@@ -79,16 +97,57 @@ class Tenure:
         context.passes.add(lease)
         self.lease = self.owed = lease
         self.used, self.opening_s = asked, context.now() - asked
+        row = self._row = LeaseRow(serial_of(lease), int(LeaseState.OPEN), 0)
+        self.queues_from, self._through = asked, THROUGH_FIRST
         while self.lease and not self._is_idle():
-            self._renew(asked, asked_ns)
+            if row.stage is not Stage.ASKED:  # The reader counts its wait for a dead holder from when it has asked.
+                self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
             asked, asked_ns = context.now(), context.wall_ns()
             if asked_ns <= self._checked_ns - _LEASE_NS:  # The clock was set back.  The next opening has it judged.
                 return
-            serial, state = yield from self._check(lease)
-            if not _is_open(lease, serial, state):
+            row = yield from self._check(lease)
+            if not _is_open(lease, row.serial, row.state):
                 context.counters["leases recalled"] += 1
                 return
+            self._follow(row)
+
+    def wants_step(self, is_flushed: bool) -> bool:
+        """Return whether the holder is to move its lease to the next stage.
+
+        While disks are full nothing is queued anyway, and soon readers may be unable to ask.
+        """
+        if not self.lease or not writes_back(self.lease):
+            return False
+        stage, is_short = self._row.stage, self._context.shortage.prevents_growth(self._context.rpc.here)
+        if stage is Stage.THROUGH:
+            return self.written_through >= self._through and not is_short
+        return is_flushed if stage is Stage.ASKED else is_short
+
+    def step(self) -> Running:
+        """Take that step.  If it cannot be taken, the lease ends."""
+        lease, row = self.lease, self._row
+        try:
+            answer = yield from update(self._context, self._call(STEP, lease, pack((row.serial, row.steps))))
+            row = unpack_lease_row(split_report(answer)[0])
+        except QunfsError:
+            row = LeaseRow(row.serial, int(LeaseState.RECALLED), row.steps)
+        if lease == self.lease and _is_open(lease, row.serial, row.state):
+            self._follow(row)
+        elif lease == self.lease:
+            self.end()
+
+    def _follow(self, row: LeaseRow) -> None:
+        """Go by the lease's stage, unless the answer that tells of it was overtaken."""
+        if row.steps <= self._row.steps:
+            return
+        self._row, now = row, self._context.now()
+        if row.stage is Stage.ASKED:
+            self._context.counters["flushes for readers"] += 1
+            is_at_once = now < self.queues_from + CHECK_S + 2 * self.opening_s
+            self._through = min(THROUGH_MAX, 2 * self._through) if is_at_once else THROUGH_FIRST
+            self.written_through = 0
+        self.queues_from = now + 1.1 * THROUGH_S if row.stage is Stage.QUEUING else inf
 
     def _renew(self, asked: float, asked_ns: int) -> None:
         """From when the query was sent: its answer may be older than a recall."""
@@ -117,11 +176,11 @@ class Tenure:
 
     def _check(self, lease: bytes) -> Running:
         answers = yield from fetch(self._context, [self._call(CHECK, lease)])
-        return msgpack.unpackb(answers[0].value)
+        return unpack_lease_row(answers[0].value)
 
-    def _call(self, method: str, lease: bytes) -> Call:
+    def _call(self, method: str, lease: bytes, argument: bytes = NO_ARGUMENT) -> Call:
         obj = object_of(lease)
-        return Call(method, ((obj, LEASE_TYPE),), NO_ARGUMENT, self._credentials, obj, lease=lease)
+        return Call(method, ((obj, LEASE_TYPE),), argument, self._credentials, obj, lease=lease)
 
 
 def _is_open(lease: bytes, serial: int, state: int) -> bool:

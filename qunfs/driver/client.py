@@ -15,6 +15,7 @@ from qunfs.driver.observing import Observed, Observer, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.evidence import Finding
@@ -35,12 +36,18 @@ class QuClient(Driver[Client]):
     _machine: type[Client] = Client
 
     def __init__(
-        self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
+        self,
+        cluster: Cluster,
+        name: str | None,
+        registry: Registry,
+        objects_kept: int = OBJECTS_KEPT,
+        view: View = View.PRESENT,
     ) -> None:
         principal = cluster.client(name)
         identity = Identity(principal.index, os.urandom(SESSION_BYTES))
         uniform = random.SystemRandom().random
         client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
+        client.use_view(view)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
         self._fastest_s, self._fastest_until = 0.0, 0.0
@@ -182,12 +189,12 @@ def no_quorum(quorums: QuorumSystem, missing: Mapping[int, str]) -> str | None:
 
 @asynccontextmanager
 async def open_client(
-    cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
+    cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT, view: View = View.PRESENT
 ) -> AsyncIterator[QuClient]:
     """A client of the cluster under one of its client names (None: the first); it caches ``objects_kept`` objects.
 
     Raises LocalError for a name that the cluster does not have or keys that are missing.
     """
-    client = QuClient(cluster, name, registry, objects_kept)
+    client = QuClient(cluster, name, registry, objects_kept, view)
     async with client.running():
         yield client

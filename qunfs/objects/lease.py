@@ -1,15 +1,13 @@
 """Lease objects, and delegating an existing object to a lease (docs/internals/file-layer.md).
 
-A method of a lease object answers (serial number, state) as it leaves them.  Replicas admit an update only with a
+A method of a lease object answers its row as it leaves it.  Replicas admit an update only with a
 lease of its own client, so ``context.lease`` says who calls.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
-import msgpack
-
-from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, one_of, shape_of
+from qunfs.objects.argument_types import NO_ARGUMENT, Nothing, Shapes, fields, one_of, shape_of
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import Invocation, Refusal, update
 from qunfs.objects.permissions import READ, SEARCH, WRITE, is_superuser, require
@@ -22,11 +20,17 @@ from qunfs.protocol.model.lease import (
     OPEN,
     RECALL,
     RETURN,
+    STEP,
     TAKE,
+    LeaseRow,
     LeaseState,
+    Stage,
     covers,
+    next_serial,
     object_of,
     serial_of,
+    unpack_lease_row,
+    writes_back,
 )
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
@@ -39,41 +43,54 @@ _STATE_KEY: Final = b"\x00s"
 _NEVER_OPENED: Final = pack((0, LeaseState.RETURNED))
 _HIDDEN_ROWS: Final = xattr_key(b"trusted.")
 _SERIAL: Final = one_of(int)
+_SERIAL_AND_STEPS: Final = fields(int, int)
 
 
 @REGISTRY.query(CHECK)
 def check(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Only answer."""
-    return _row(_only(views, context, NO_ARGUMENT))
+    return _row(_only(views, context, NO_ARGUMENT)).pack()
 
 
 @REGISTRY.update(OPEN, grows=True)
 def open_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Open the caller's lease, if it is the next one.  The caller has seen to it that the last one is over."""
-    view = _own(views, context)
-    serial, _ = msgpack.unpackb(_row(view))
-    if serial_of(context.lease) != serial + 1:
-        return MethodFailed(_row(view))
-    return _set(view, serial + 1, LeaseState.OPEN)
+    view, serial = _own(views, context), serial_of(context.lease)
+    row = _row(view)
+    if serial != next_serial(row.serial, writes_back(context.lease)):
+        return MethodFailed(row.pack())
+    return _set(view, serial, LeaseState.OPEN, 0)
 
 
 @REGISTRY.update(RECALL)
 def recall(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Recall the lease with this serial number, if it is open.  Anybody may."""
     view = _only(views, context, _SERIAL)
-    if _row(view) != pack((context.argument, LeaseState.OPEN)):
-        return MethodFailed(_row(view))
-    return _set(view, context.argument, LeaseState.RECALLED)
+    row = _row(view)
+    if row.serial != context.argument or row.state != LeaseState.OPEN:
+        return MethodFailed(row.pack())
+    return _set(view, row.serial, LeaseState.RECALLED, row.steps)
+
+
+@REGISTRY.update(STEP)
+def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+    """Move an open lease that writes back to its next stage, if it has this serial number and count of steps."""
+    view = _only(views, context, _SERIAL_AND_STEPS)
+    row, serial, steps = _row(view), context.argument[0], context.argument[1]
+    is_allowed = row.stage is Stage.QUEUING or object_of(context.lease) == context.objects[0]
+    if row.serial != serial or row.steps != steps or row.state != LeaseState.OPEN or row.serial % 2 or not is_allowed:
+        return MethodFailed(row.pack())
+    return _set(view, row.serial, LeaseState.OPEN, row.steps + 1)
 
 
 @REGISTRY.update(RETURN)
 def return_(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Give the caller's lease back."""
     view = _own(views, context)
-    serial, _ = msgpack.unpackb(_row(view))
-    if serial_of(context.lease) != serial:
-        return MethodFailed(_row(view))
-    return _set(view, serial, LeaseState.RETURNED)
+    row = _row(view)
+    if serial_of(context.lease) != row.serial:
+        return MethodFailed(row.pack())
+    return _set(view, row.serial, LeaseState.RETURNED, 0)
 
 
 @update(TAKE, one_of(Nothing, bytes), grows=True)
@@ -110,11 +127,11 @@ def _own(views: Mapping[int, ObjectView], context: Context) -> ObjectView:
     return _only(views, context, NO_ARGUMENT)
 
 
-def _row(view: ObjectView) -> bytes:
-    return view.get(_STATE_KEY) or _NEVER_OPENED
+def _row(view: ObjectView) -> LeaseRow:
+    return unpack_lease_row(view.get(_STATE_KEY) or _NEVER_OPENED)
 
 
-def _set(view: ObjectView, serial: int, state: LeaseState) -> bytes:
-    row = pack((serial, state))
+def _set(view: ObjectView, serial: int, state: LeaseState, steps: int) -> bytes:
+    row = LeaseRow(serial, int(state), steps).pack()
     view.put(_STATE_KEY, row)
     return row

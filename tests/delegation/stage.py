@@ -10,6 +10,7 @@ from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.disk_space import Room
@@ -35,7 +36,8 @@ class Stage(Harness):
         super().__init__(QUORUMS, REGISTRY, genesis, clients=(1, 2, 3), rights=USERS)
         self.actors: list[Actor] = []
         self.other = Actor(self, 2)
-        """A client that takes no leases."""
+        """A client that takes no leases, and reads what the replicas have."""
+        self.other.client.use_view(View.REPLICAS)
 
     def holder(self, mode: Mode = Mode.WRITE_THROUGH) -> "Actor":
         """Client 1 with a lease, under which it has made DIR and, as "file" in that, FILE."""

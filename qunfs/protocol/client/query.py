@@ -3,11 +3,14 @@
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
+from qunfs.protocol.client.flushes import Flush
 from qunfs.protocol.client.gone import find_gone, outcome_on_removed
+from qunfs.protocol.client.passes import Moment, View
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.lease import leases_in
 from qunfs.protocol.model.operation import Call, Code, Operation
 
 _QUICK_RETRIES: Final = 2
@@ -19,19 +22,52 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
 
     Raises LocalError for a method that is not registered, and OperationRefused.
     """
-    items = [_item(context, call) for call in calls]
-    context.counters["queries"] += len(items)
-    if len(items) == 1:
-        yield from _fetch(context, items)
-    else:
-        for batch in _batches(context, items):
-            yield from _fetch(context, batch)
+    context.counters["queries"] += len(calls)
+    items: list[Item] = yield from _current(context, calls, Moment(context.now(), context.wall_ns()))
     for item in items:
         code = Code.OK if item.result is None else item.result.code
         if code is not Code.OK and code is not Code.FAILED:
             text = f"replicas refused the query: {_why(code, item.operation)}"
             raise WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
     return [item.answer() for item in items]
+
+
+def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
+    """Return items whose answers lack nothing that any client had acknowledged when the calls began.
+
+    One wait is enough.  An object gets another mark only when its last holder has nothing queued.
+    """
+    reading, items = context.passes.reading, [_item(context, call) for call in calls]
+    count = reading.count
+    yield from _fetch_all(context, items)
+    named = b"".join([item.leases for item in items])
+    for lease in _not_covered(context, named, began, count):
+        if not reading.covers(lease, began, reading.count):
+            yield from Flush(context, fetch, calls[0].credentials, lease).wait()
+    if named:
+        again = [place for place, item in enumerate(items) if _not_covered(context, item.leases, began, count)]
+        for place in again:
+            items[place] = _item(context, calls[place])
+        yield from _fetch_all(context, [items[place] for place in again])
+    for item in items:
+        if item.child is not None and (
+            item.followed is None or _not_covered(context, item.followed_leases, began, count)
+        ):
+            children: list[Item] = yield from _current(context, [item.child], began)
+            item.followed = children[0].result
+    return items
+
+
+def _not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
+    """Return those of some leases for which an answer has no pass."""
+    if not named or context.passes.view is View.REPLICAS:
+        return []
+    return [lease for lease in sorted(set(leases_in(named))) if not context.passes.reading.covers(lease, began, count)]
+
+
+def _fetch_all(context: ClientContext, items: list[Item]) -> Running:
+    for batch in [items] if len(items) == 1 else _batches(context, items):
+        yield from _fetch(context, batch)
 
 
 def _why(code: Code, operation: Operation) -> str:
@@ -102,11 +138,6 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
             for item in asked_by_name:  # in vain; versions that this round has found are still to be asked for
                 item.at = None
             yield context.backoff(attempt)
-    for item in items:
-        if item.child is not None and item.followed is None:
-            followed = _item(context, item.child)
-            yield from _fetch(context, [followed])
-            item.followed = followed.result
 
 
 def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int]) -> bool:

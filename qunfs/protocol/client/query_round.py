@@ -18,6 +18,7 @@ from qunfs.protocol.client.query_rule import (
     unanimous_answer,
 )
 from qunfs.protocol.model.history import ObjectHistorySet
+from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import QueryItem, QueryReply, rows_digest
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
 from qunfs.protocol.model.packing import new_tuple
@@ -38,6 +39,8 @@ class Item:
         "child",
         "everyone_whole",
         "followed",
+        "followed_leases",
+        "leases",
         "method",
         "objects",
         "operation",
@@ -62,8 +65,11 @@ class Item:
         self.put_off = False
         """Whether replies were full before its turn came."""
         self.result: Agreed | None = None
+        self.leases = b""
+        """Updates that are queued under these leases may be missing from the result."""
         self.child: Call | None = None
         self.followed: Agreed | None = None
+        self.followed_leases = b""
 
     def answer(self) -> Answer:
         """The answer for the caller."""
@@ -229,13 +235,16 @@ class QueryRound(Reading):
                 item.everyone_whole = True
                 return
             agreed = Agreed(agreed.code, whole[agreed.answer], agreed.servers)
+        agreed, item.leases = _without_leases(agreed)
         item.result = agreed
         follow = item.method.follow
         target = follow(agreed.answer) if follow is not None and agreed.code is Code.OK else None
         if target is not None:
             obj, kind, name = target
             item.child = Call(name, ((obj, kind),), NO_ARGUMENT, item.call.credentials, version=item.call.version)
-            item.followed = self._followed(index, obj)
+            followed = self._followed(index, obj)
+            if followed is not None:
+                item.followed, item.followed_leases = _without_leases(followed)
 
     def _followed(self, index: int, obj: int) -> Agreed | None:
         """The answer on the object that the query's answer names, if those that came along count."""
@@ -257,7 +266,15 @@ class QueryRound(Reading):
 
 def _is_answer(code: Code) -> bool:
     """Whether the method was run, and not refused."""
-    return code is Code.OK or code is Code.FAILED
+    return code is Code.OK or code is Code.FAILED or code is Code.DELEGATED
+
+
+def _without_leases(agreed: Agreed) -> tuple[Agreed, bytes]:
+    """Return what the method has answered, and the leases that replicas have named with it."""
+    if agreed.code is not Code.DELEGATED:
+        return agreed, b""
+    leases, code, answer = split_leases(agreed.answer)
+    return new_tuple(Agreed, (Code.FAILED if code else Code.OK, answer, agreed.servers)), leases
 
 
 def _versions(joint: tuple[Fresh, ...]) -> Versions:

@@ -3,28 +3,26 @@
 from collections.abc import Callable
 from typing import Final
 
-import msgpack
-
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
-    LEASE_BYTES,
     LEASE_S,
     LEASE_TYPE,
-    PASSES_MAX,
     RECALL,
     LeaseState,
     holder_of,
+    leases_in,
     object_of,
     pass_for_all,
     serial_of,
+    unpack_lease_row,
 )
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 
 WAIT_S: Final = 1.1 * LEASE_S
 """After a recall.  Clocks may show any time, and their rates may differ by a tenth."""
-_ASK_EVERY_S: Final = 0.04
+ASK_EVERY_S: Final = 0.04
 _ROUNDS_MAX: Final = 4
 """How often one client's leases may hold up one update.  A correct mount takes no new lease for a while."""
 
@@ -42,7 +40,7 @@ class Recalls:
 
     def wait_for(self, named: bytes) -> Running:
         """Get passes for the leases that replicas have named."""
-        leases = sorted({named[at : at + LEASE_BYTES] for at in range(0, len(named), LEASE_BYTES)}, reverse=True)
+        leases = sorted(set(leases_in(named)), reverse=True)
         for holder in {holder_of(lease) for lease in leases}:
             self._rounds[holder] = self._rounds.get(holder, 0) + 1
         for lease in leases:
@@ -63,8 +61,8 @@ class Recalls:
         until = 0.0
         while not passes.has(lease):
             is_over = yield from self._ask(lease)
-            if is_over and lease not in passes.returned:
-                passes.returned = (lease + passes.returned)[: PASSES_MAX * LEASE_BYTES]
+            if is_over:
+                passes.add_returned(lease)
             if not until:
                 context.counters["recalls"] += 1
                 until = _end_of(context.now())
@@ -73,7 +71,7 @@ class Recalls:
             if not is_worth_waiting:
                 context.counters["leases not waited for"] += 1
                 return
-            yield Pause(_ASK_EVERY_S)
+            yield Pause(ASK_EVERY_S)
         passes.add(lease)
         passes.waited(holder, max(began, context.now() - WAIT_S), context.now())
 
@@ -86,8 +84,7 @@ class Recalls:
         except WrongType:  # no lease was ever opened there
             answer = pack((0, LeaseState.RETURNED))
         yield Leave(obj)
-        serial, state = msgpack.unpackb(answer)
-        return serial != wanted or state == LeaseState.RETURNED
+        return unpack_lease_row(answer).is_over(lease)
 
 
 def _end_of(recalled_at: float) -> float:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
 from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
 from qunfs.protocol.client.repair_plan import Identity, Planner
@@ -205,6 +206,10 @@ class Client:
         self._context.shortage.told(server, False)
         self.rpc.disconnected(server, now)
         self._settle()
+
+    def use_view(self, view: View) -> None:
+        """Choose what queries see of other clients' queues."""
+        self._context.passes.view = view
 
     def use_limits(self, limits: Limits) -> None:
         """Go by these from now on: the cluster's times have changed."""

@@ -3,18 +3,26 @@
 A mount has one *lease object*, which says whether its present lease is open.  A lease is 16 bytes: the id of that
 object and a serial number.  An object is delegated by keeping a lease in its state, its *mark*.  To change a marked
 object, an update must show a *pass*: a lease up to which its client has nothing to wait for.
+
+A lease with an even serial number writes back.  Readers can ask its holder to flush, and to write through for a while.
 """
 
 import struct
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
+
+import msgpack
 
 from qunfs.compat.old_names import attributes_of
+from qunfs.protocol.model.packing import pack
 
 __getattr__ = attributes_of(__name__)
 
 LEASE_S: Final = 2.0
 """How long a holder relies on a lease, counted from when it last sent a query that found it open."""
+
+THROUGH_S: Final = 0.1
+"""A reader relies on a holder to write through for so long, counted from when it sent a query that found it so."""
 
 LEASE_BYTES: Final = 16
 PASSES_MAX: Final = 16
@@ -33,6 +41,7 @@ OPEN: Final = "lease.open"
 CHECK: Final = "lease.check"
 RECALL: Final = "lease.recall"
 RETURN: Final = "lease.return"
+STEP: Final = "lease.step"
 TAKE: Final = "lease.take"
 
 _LEASE: Final = struct.Struct(">BI3sQ")
@@ -54,6 +63,76 @@ class LeaseState(IntEnum):
     RETURNED = 0
     OPEN = 1
     RECALLED = 2
+
+
+class Stage(IntEnum):
+    """An open lease that writes back goes round these stages, one with each STEP."""
+
+    QUEUING = 0
+    """The holder may acknowledge updates before it sends them.  Any reader may take the next step."""
+    ASKED = 1
+    """The holder takes the next step when it has stopped that and has sent its queue."""
+    THROUGH = 2
+    """The holder queues nothing until readers can no longer rely on this stage."""
+
+
+_STAGES: Final = tuple(Stage)
+
+
+class LeaseRow(NamedTuple):
+    """This is all the state of a lease object, and what each of its methods answers."""
+
+    serial: int
+    state: int
+    steps: int
+
+    @property
+    def stage(self) -> Stage:
+        return _STAGES[self.steps % len(_STAGES)]
+
+    @property
+    def flushed_at(self) -> int:
+        """Return the count of steps from which on the replicas have all that is queued now."""
+        return self.steps + int(Stage.THROUGH) - int(self.stage)
+
+    def is_over(self, lease: bytes) -> bool:
+        """Return whether a lease of this object was given back, has a successor, or was never opened."""
+        return self.serial != serial_of(lease) or self.state == LeaseState.RETURNED
+
+    def pack(self) -> bytes:
+        return pack((self.serial, self.state, self.steps) if self.steps else (self.serial, self.state))
+
+
+def unpack_lease_row(row: bytes) -> LeaseRow:
+    """The count of steps is left out while it is 0."""
+    fields = msgpack.unpackb(row)
+    return LeaseRow(fields[0], fields[1], fields[2] if len(fields) > 2 else 0)
+
+
+def next_serial(serial: int, is_to_write_back: bool) -> int:
+    """The serial numbers come in pairs, of which one is used.  So two mounts cannot both open the next lease."""
+    return serial + serial % 2 + 1 + int(is_to_write_back)
+
+
+def writes_back(lease: bytes) -> bool:
+    """Return whether the holder of a lease, or of a mark, may be ahead of the replicas."""
+    return lease[LEASE_BYTES - 1] % 2 == 0
+
+
+def leases_in(named: bytes) -> list[bytes]:
+    """Return the leases that stand one after the other."""
+    return [named[at : at + LEASE_BYTES] for at in range(0, len(named), LEASE_BYTES)]
+
+
+def with_leases(leases: bytes, code: int, answer: bytes) -> bytes:
+    """Return the answer of a query that is DELEGATED.  It holds the code and the answer of the method."""
+    return bytes((code, len(leases) // LEASE_BYTES)) + leases + answer
+
+
+def split_leases(delegated: bytes) -> tuple[bytes, int, bytes]:
+    """Undo :func:`with_leases`.  Raises IndexError for what is too short."""
+    end = 2 + delegated[1] * LEASE_BYTES
+    return delegated[2:end], delegated[0], delegated[end:]
 
 
 def new_lease(client: int, tag: bytes, serial: int) -> bytes:

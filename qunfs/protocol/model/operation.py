@@ -48,7 +48,8 @@ class Code(IntEnum):
     LATER = 6
     """The reply was full before this one's turn came: ask again (queries only)."""
     DELEGATED = 7
-    """Objects are delegated to the leases in the answer, which have to be recalled (updates only)."""
+    """Objects are delegated to the leases in the answer, which an update has to recall.  A query is told only of those
+    that write back, and has been run all the same."""
     GONE = 8
     """An update would change the removed objects in the answer; or an object of a query is buried at this replica."""
     FORGOTTEN = 9

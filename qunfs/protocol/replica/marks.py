@@ -1,6 +1,6 @@
-"""What the marks of delegated objects mean for an update (docs/internals/file-layer.md)."""
+"""What the marks of delegated objects mean for an operation (docs/internals/file-layer.md)."""
 
-from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers
+from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers, writes_back
 from qunfs.protocol.model.operation import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import Overlay
@@ -16,6 +16,16 @@ def in_the_way(operation: Operation, views: dict[int, Overlay]) -> bytes:
     for view in views.values():
         mark = view.get(MARK_KEY)
         if mark is not None and mark != operation.lease and not covers(operation.passes, mark[:LEASE_BYTES]):
+            leases += mark[:LEASE_BYTES]
+    return leases
+
+
+def writing_back(views: dict[int, Overlay]) -> bytes:
+    """The leases on a query's objects under which updates may be queued, one after the other."""
+    leases = b""
+    for view in views.values():
+        mark = view.get(MARK_KEY)
+        if mark is not None and writes_back(mark):
             leases += mark[:LEASE_BYTES]
     return leases
 

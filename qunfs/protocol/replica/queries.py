@@ -15,7 +15,7 @@ from qunfs.protocol.model.history import (
     LogicalTimestamp,
     unpack_timestamp,
 )
-from qunfs.protocol.model.lease import belongs_to
+from qunfs.protocol.model.lease import belongs_to, with_leases
 from qunfs.protocol.model.messages import HELD_BYTES, Body, QueryItem, ResultParts, rows_digest
 from qunfs.protocol.model.operation import (
     NO_ARGUMENT,
@@ -26,8 +26,9 @@ from qunfs.protocol.model.operation import (
     parse_operation_untrusted,
 )
 from qunfs.protocol.replica.admission import ANY_OBJECT, Patience, RepairRate, Rights, credentials_refusal
-from qunfs.protocol.replica.execution import run_query, with_removed
-from qunfs.protocol.store.interface import StoreView
+from qunfs.protocol.replica.execution import Execution, run_query, with_removed
+from qunfs.protocol.replica.marks import writing_back
+from qunfs.protocol.store.interface import Overlay, StoreView
 
 _OK: Final = Code.OK
 _QUERY: Final = MethodClass.QUERY
@@ -115,12 +116,13 @@ class Reader:
         except VersionMissing:
             parts.add(Code.NO_VERSION, heads, b"", shown)
             return
-        answer = execution.answer if whole else rows_digest(((execution.answer, None),), False)
-        parts.size += len(execution.answer) - len(answer)  # it was as much work
+        told = _with_leases(execution, views)
+        answer = told.answer if whole else rows_digest(((told.answer, None),), False)
+        parts.size += len(told.answer) - len(answer)  # it was as much work
         onward = None
         if method.follow is not None and execution.code is _OK:
             onward = self._follow(method.follow(execution.answer), operation, want_auth, parts, client, now)
-        parts.add(execution.code, heads, answer, shown, onward)
+        parts.add(told.code, heads, answer, shown, onward)
 
     def _follow(
         self,
@@ -143,7 +145,8 @@ class Reader:
             return None
         head = history.head
         onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)
-        result = run_query(follower, onward, {obj: self.store.open(obj, head.src)})
+        views = {obj: self.store.open(obj, head.src)}
+        result = _with_leases(run_query(follower, onward, views), views)
         if history is ZERO_HISTORY and want_auth and not self._may_have_unused(client, now):
             want_auth = False
         shown = parts.show(history, self._authenticator.tags(obj, history).vector if want_auth else b"")
@@ -156,6 +159,14 @@ class Reader:
         if self._patience is not None:
             self._patience.try_with(client, 1.0, now)
         return False
+
+
+def _with_leases(execution: Execution, views: dict[int, Overlay]) -> Execution:
+    """The client decides whether it has to wait for a holder that may be ahead of this answer."""
+    leases = writing_back(views) if execution.code is _OK or execution.code is Code.FAILED else b""
+    if not leases:
+        return execution
+    return Execution(Code.DELEGATED, with_leases(leases, int(execution.code), execution.answer), False)
 
 
 def _leave_unanswered(item: QueryItem, code: Code, parts: ResultParts) -> None:

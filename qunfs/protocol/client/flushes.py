@@ -1,0 +1,84 @@
+"""A reader has a holder that writes back flush its queue (docs/internals/delegations.md, "Readers")."""
+
+from collections.abc import Callable
+from typing import Final
+
+from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.passes import Moment, View
+from qunfs.protocol.client.recall import ASK_EVERY_S, WAIT_S, Recalls
+from qunfs.protocol.client.update import update
+from qunfs.protocol.model.lease import (
+    CHECK,
+    LEASE_TYPE,
+    RECALL,
+    STEP,
+    LeaseRow,
+    Stage,
+    holder_of,
+    object_of,
+    serial_of,
+    unpack_lease_row,
+)
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.packing import pack
+
+Fetch = Callable[[ClientContext, list[Call]], Running]
+
+
+class Flush:
+    """One query waits here until the replicas have all that was acknowledged under a lease before the query began."""
+
+    def __init__(self, context: ClientContext, fetch: Fetch, credentials: Credentials, lease: bytes) -> None:
+        self._context, self._fetch, self._credentials = context, fetch, credentials
+        self._lease: Final = lease
+
+    def wait(self) -> Running:
+        """Look at the lease, and wait for its holder unless that writes through."""
+        context, lease, passes = self._context, self._lease, self._context.passes
+        began, holder = context.now(), holder_of(lease)
+        first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
+        if self._is_pending(first, first):
+            if passes.for_flushes.is_left(holder, began):
+                yield from self._ask(first)
+                passes.for_flushes.spend(holder, max(began, context.now() - WAIT_S), context.now())
+            else:  # A correct holder then does without a lease for a while, and a hoarder meets the limit on recalls.
+                yield from Recalls(context, update, self._credentials).wait_for(lease)
+        if passes.view is View.START:
+            passes.reading.grant_for_good(lease)
+
+    def _ask(self, first: LeaseRow) -> Running:
+        context, serial, row = self._context, serial_of(self._lease), first
+        context.counters["flushes awaited"] += 1
+        if first.stage is Stage.QUEUING:
+            row = yield from self._call(STEP, pack((serial, first.steps)))
+        until = context.now() + WAIT_S
+        while self._is_pending(first, row) and context.now() < until:
+            yield Pause(ASK_EVERY_S)
+            row = yield from self._call(CHECK, NO_ARGUMENT)
+        if self._is_pending(first, row):  # No check renews a lease that is asked, so the recall needs no second wait.
+            context.counters["recalls"] += 1
+            row = yield from self._call(RECALL, pack(serial))
+            if self._is_pending(first, row):
+                context.passes.add(self._lease)
+
+    def _is_pending(self, first: LeaseRow, row: LeaseRow) -> bool:
+        """Return whether the holder may still have what it had queued at the first look."""
+        return row.steps < first.flushed_at and not self._context.passes.has(self._lease)
+
+    def _call(self, method: str, argument: bytes) -> Running:
+        """Return the lease object's row, and keep the pass that it earns."""
+        context, lease, obj = self._context, self._lease, object_of(self._lease)
+        sent = Moment(context.now(), context.wall_ns())
+        call = Call(method, ((obj, LEASE_TYPE),), argument, self._credentials, 0 if method == CHECK else obj)
+        if method == CHECK:
+            answers = yield from self._fetch(context, [call])
+            answer = answers[0].value
+        else:
+            answer = yield from update(context, call)
+            yield Leave(obj)
+        row = unpack_lease_row(answer)
+        if row.is_over(lease):
+            context.passes.add_returned(lease)
+        elif row.stage is Stage.THROUGH:
+            context.passes.reading.grant(lease, row.steps, sent)
+        return row
