@@ -1,4 +1,4 @@
-"""The client of a mount: what goes to the replicas and when, and its leases (file-layer.md).
+"""The client of a mount: what goes to the replicas and when, and its leases (delegations.md).
 
 What the copies cannot answer or gather (stand_in.py) is sent at once; the replicas' report then brings the copies up to
 date.  Whatever goes to the replicas waits for the gathered updates that it could overtake.

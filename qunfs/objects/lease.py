@@ -1,4 +1,4 @@
-"""Lease objects, and delegating an existing object to a lease (docs/internals/file-layer.md).
+"""Lease objects, and delegating an existing object to a lease (docs/internals/delegations.md).
 
 A method of a lease object answers its row as it leaves it.  Replicas admit an update only with a
 lease of its own client, so ``context.lease`` says who calls.

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/file-layer.md, "Leases"."""
+"""The rules of docs/internals/delegations.md, "Leases"."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The rules of docs/internals/file-layer.md, "Marks"."""
+"""The rules of docs/internals/delegations.md, "Marks"."""
 
 import pytest
 

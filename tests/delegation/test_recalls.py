@@ -1,4 +1,4 @@
-"""The rules of docs/internals/file-layer.md, "Recalls"."""
+"""The rules of docs/internals/delegations.md, "Recalls"."""
 
 from dataclasses import replace
 

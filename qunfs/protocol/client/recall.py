@@ -1,4 +1,4 @@
-"""What a client does when an object is delegated to somebody else (docs/internals/file-layer.md, "Recalls")."""
+"""What a client does when an object is delegated to somebody else (docs/internals/delegations.md, "Recalls")."""
 
 from collections.abc import Callable
 from typing import Final

@@ -1,4 +1,4 @@
-"""Leases, and the marks that delegate objects to them (docs/internals/file-layer.md).
+"""Leases, and the marks that delegate objects to them (docs/internals/delegations.md).
 
 A mount has one *lease object*, which says whether its present lease is open.  A lease is 16 bytes: the id of that
 object and a serial number.  An object is delegated by keeping a lease in its state, its *mark*.  To change a marked

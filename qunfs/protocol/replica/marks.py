@@ -1,4 +1,4 @@
-"""What the marks of delegated objects mean for an operation (docs/internals/file-layer.md)."""
+"""What the marks of delegated objects mean for an operation (docs/internals/delegations.md)."""
 
 from qunfs.protocol.model.lease import DISTURBED, LEASE_BYTES, MARK_KEY, REPORT, covers, writes_back
 from qunfs.protocol.model.operation import FIRST_ROW, RESERVED_PREFIX, TYPE_KEY, Operation

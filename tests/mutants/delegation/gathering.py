@@ -12,7 +12,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/file-layer.md, write-back"
+WHERE = "docs/internals/delegations.md, write-back"
 TESTS = "tests/delegation/test_gathering.py"
 
 

@@ -10,7 +10,7 @@ from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
-WHERE = "docs/internals/file-layer.md, leases"
+WHERE = "docs/internals/delegations.md, leases"
 TESTS = "tests/delegation/test_leases.py"
 
 

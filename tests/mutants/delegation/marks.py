@@ -13,7 +13,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
-WHERE = "docs/internals/file-layer.md, marks"
+WHERE = "docs/internals/delegations.md, marks"
 TESTS = "tests/delegation/test_marks.py"
 
 

@@ -7,7 +7,7 @@ from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
-WHERE = "docs/internals/file-layer.md, recalls"
+WHERE = "docs/internals/delegations.md, recalls"
 TESTS = "tests/delegation/test_recalls.py"
 
 
