@@ -23,7 +23,7 @@ _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
 _FOLDED: Final = 3
-"""It holds the record of an update that takes the place of the last one."""
+"""It holds the record of an update that takes the place of the last one of its file."""
 _BARRED: Final = 6
 _COMMIT: Final = 7
 """An update with blocks."""
@@ -138,7 +138,7 @@ class Backlog:
         elif fields[0] == _SENDING:
             self._sending = _Sending(*fields[1:])
         elif fields[0] == _FOLDED:
-            self.entries[-1] = _entry_of(msgpack.unpackb(fields[1]))
+            self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _REPEATED:
             self._replace_first(_entry_of(msgpack.unpackb(fields[1])))
         elif fields[0] == _BARRED:
@@ -157,16 +157,21 @@ class Backlog:
         self._enter(entry)
         return True
 
-    def last_unsent(self) -> Entry | None:
-        """The last entry, unless replicas may have it."""
-        return self.entries[-1] if len(self.entries) > (0 if self._sending is None else self._sending.length) else None
+    def last_unsent(self, obj: int = 0) -> Entry | None:
+        """The last entry, or the last one of an object, unless replicas may have it."""
+        place = (self.last_of.get(obj, 0) if obj else self.added) - self.done - 1
+        return self.entries[place] if place >= (0 if self._sending is None else self._sending.length) else None
 
     def fold(self, entry: Entry) -> bool:
-        """Have an update of the same objects instead of :meth:`last_unsent`, unless the journal cannot keep it."""
+        """Have an update of the same objects instead of the last one of its file, if the journal can keep it."""
         if not self._record(pack((_FOLDED, _record_of(entry)))):
             return False
-        self.entries[-1] = entry
+        self._replace_last(entry)
         return True
+
+    def _replace_last(self, entry: Entry) -> None:
+        """The directory of a CREATE may have later entries, but its file has none."""
+        self.entries[min([self.last_of[obj] for obj in entry.member.objects]) - self.done - 1] = entry
 
     def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
         """Have another commit of the same append instead of the first entry, which the replicas have refused."""

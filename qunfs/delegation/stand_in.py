@@ -1,4 +1,4 @@
-"""What a mount's copies of delegated objects do in place of the replicas (file-layer.md, "Answering from copies").
+"""What a mount's copies of delegated objects do in place of the replicas (delegations.md, "Answering from copies").
 
 While the lease is valid they answer queries.  An update may be *gathered*: run on the copies, journalled and
 acknowledged.  Nothing here sends anything.
@@ -64,7 +64,7 @@ class StandIn(Client):
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
-        """Objects whose own updates are gathered even in WRITE_THROUGH mode."""
+        """These files are open for writing.  Their changes are gathered in any mode, and folded past others."""
         self._busy: dict[int, int] = {}
         """By object, the updates that are on their way: its copy may be behind the replicas."""
 
@@ -193,7 +193,8 @@ class StandIn(Client):
 
     def _keep(self, entry: Entry, view: Overlay) -> bool:
         """Put an update into the backlog, if it can be as one with the last; whether the journal has it."""
-        last, after, both = self.backlog.last_unsent(), view.get(ATTRIBUTES_ROW), None
+        obj, after, both = entry.member.home, view.get(ATTRIBUTES_ROW), None
+        last = self.backlog.last_unsent(obj if obj in self.deferred else 0)
         if last is not None and after is not None and entry.member.method == SETATTR:
             both = folded(last, entry, self._context.registry, self.tenure.copies, after, self.wall_ns)
         if both is None:

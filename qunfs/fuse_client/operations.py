@@ -235,7 +235,7 @@ class QunfsOperations(Handlers):
             return await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
         if fields.update_mtime and not fields.update_size and file is not None:
             await self._pages.send_mapped(file)  # or pages that have changed before would move the time when they come
-        defers = self._files.write_back.joins_changes and not fields.update_size and file in self._writers
+        defers = not fields.update_size and file in self._writers
         with self._files.write_back.deferring(inode) if defers else nullcontext():
             entry = await self._writer.setattr(inode, attr, fields, fh, ctx)
         in_kernel.former_owners.pop(inode, None)

@@ -307,7 +307,7 @@ class FileLayer:
         """A mode or time that is queued for an open file travels with the commit, and close waits for both."""
         write_back = self._write_back
         try:
-            with write_back.deferring(file.object) if write_back.holds_up_close(file.object) else nullcontext():
+            with write_back.deferring(file.object) if write_back.is_unsent(file.object) else nullcontext():
                 await self.commit(file)
         except FAILURES as error:  # The note cannot wait for the release, which may follow the shell's next command.
             await self.notes.leave(file.object, file.writer, error)

@@ -280,7 +280,7 @@ class WriteBack:
 
     @contextlib.contextmanager
     def deferring(self, obj: int) -> Iterator[None]:
-        """Within the block, changes of a file's attributes may be queued."""
+        """Within the block, changes of an open file's attributes may be queued, and may overtake those of others."""
         deferred = [] if self.client is None else self.client.holder.deferred
         deferred.append(obj)
         try:

@@ -1,4 +1,4 @@
-"""Queued SETATTRs that leave as one (docs/internals/file-layer.md, "Write-back")."""
+"""Queued SETATTRs that leave as one (docs/internals/delegations.md, "Write-back")."""
 
 from dataclasses import replace
 from random import Random
@@ -10,7 +10,21 @@ from qunfs.delegation.holder import Mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import AGO_MAX_NS, Call
-from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, by, chmod, create, setattr_, stat, touch, vain, wrote
+from tests.delegation.calls import (
+    DIR,
+    FILE,
+    NEIGHBOUR,
+    NEW,
+    by,
+    chmod,
+    create,
+    link,
+    setattr_,
+    stat,
+    touch,
+    vain,
+    wrote,
+)
 from tests.delegation.stage import Actor, Stage
 
 TAR = (wrote(FILE, 9, mtime=5), setattr_(FILE, uid=1000, gid=1000), chmod(FILE, 0o640))
@@ -83,8 +97,27 @@ def test_replicas_end_as_the_holder_has_told(stage: Stage, holder: Actor) -> Non
     assert holder.counters["updates folded"] > 30
 
 
-def test_no_update_is_folded_past_another(holder: Actor) -> None:
+def test_no_update_of_a_closed_file_is_folded_past_another(holder: Actor) -> None:
     assert gather(holder, chmod(FILE, 0o600), create(DIR, b"new"), chmod(FILE, 0o640), chmod(NEW, 0o640)) == 4
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_changes_of_open_files_are_folded_past_others(stage: Stage, holder: Actor, is_killed: bool) -> None:
+    holder.client.deferred.extend([FILE, NEW])
+    in_turns = [call for pair in zip(TAR, UNPACKED, strict=True) for call in pair]
+    assert gather(holder, create(DIR, b"new"), chmod(DIR, 0o2775), *in_turns) == 3
+    told = [attributes(holder, obj) for obj in (FILE, NEW, DIR)]
+    sender = holder.restart() if is_killed else holder
+    sender.flush()
+    assert [attributes(stage.other, obj) for obj in (FILE, NEW, DIR)] == told
+    assert is_killed or holder.lease
+    assert not sender.log
+
+
+def test_an_open_file_is_not_folded_past_its_own_updates(stage: Stage, holder: Actor) -> None:
+    holder.client.deferred.append(FILE)
+    assert gather(holder, chmod(FILE, 0o600), link(FILE, DIR, b"second"), chmod(FILE, 0o640)) == 3
+    assert ends_as_told(stage, holder)
 
 
 def test_a_new_file_leaves_as_its_create(stage: Stage, holder: Actor) -> None:
