@@ -109,6 +109,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "dir.rename": ((ROOT, DIR, obj), (DIR, b"link", ROOT, b"moved", obj, 0, 0, None, False)),
         "topo.fetch": ((TOPOLOGY,), None),
         "lease.recall": (one, 1),
+        "lease.step": (one, (2, 0)),
         "lock.look": (one, None),
         "lock.hear": (one, 0),
         "lock.publish": (one, (CLAIM, True, True, False, 0, True, b"", (), (), ())),

@@ -106,12 +106,13 @@ class Tree:
         else:
             now = START_NS + self.sequence
             has_lease = method.startswith(("lease.", UNLESS)) or method.endswith((PUBLISH, "lock.revoke"))
-            lease = _lease(self.serial + (method == "lease.open")) if has_lease else b""
+            lease = _lease(following if method == "lease.open" else self.serial) if has_lease else b""
             once = (now, order[0], b"\7" * 16, self.sequence, b"", lease, _lease(self.serial))
             execution = run_update(
                 found, Operation(order, kinds, method, 1, packed, cred, *once), 9, self.sequence, views, DEFAULT_LIMITS
             )
-        self.serial += method == "lease.open" and execution.effective
+        if method == "lease.open" and execution.effective:
+            self.serial = following
         return execution, {obj: dict(view.changes()) for obj, view in views.items()} if execution.effective else {}
 
     def apply(self, changes: dict[int, dict[bytes, bytes | None]]) -> None:
@@ -378,6 +379,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lease.open": _nothing,
     "lease.recall": lambda tree: tree.serial,
     "lease.return": _nothing,
+    "lease.step": lambda tree: (tree.serial, rng.randrange(3)),
     "lease.take": _nothing,
     "load.begin": _begin,
     "load.put": _pieces,
