@@ -99,6 +99,7 @@ TIERS: Final = {
     "faults/test_running.py::test_clients_are_told_the_truth_whatever_happens_to_replicas[b=1]": FULL,
     "fsck/test_cluster.py": FULL,
     "fuse/test_ahead.py::test_a_large_directory_is_fetched_only_for_who_goes_through_it": FULL,
+    "fuse/test_coherence.py": FULL,
     "fuse/test_delegations.py": FULL,
     "fuse/test_delegations.py::test_the_holder_opens_by_the_present_names": LONG,
     "fuse/test_direct_writes.py::test_followers_read_no_zeros_while_many_pages_are_dropped": LONG,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from qunfs.bench.system import Interrupted, interruptible
-from tests.checker.running import FAULTS, Plan, run
+from tests.checker.running import FAULTS, MOUNTS, Plan, run
 from tests.simulation.oracles import Violation
 
 
@@ -20,6 +20,9 @@ def _plan(argv: Sequence[str]) -> Plan:
     parser.add_argument("--rounds", type=int, default=len(FAULTS), help="each has one fault (default %(default)s)")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=tuple(FAULTS), help="only these")
     parser.add_argument("-o", dest="options", default="", help="for all mounts; with locallocks the run must fail")
+    parser.add_argument(
+        "--writers", type=int, choices=range(1, MOUNTS + 1), default=MOUNTS, help="the others only read"
+    )
     return Plan(**vars(parser.parse_args(argv)))
 
 

@@ -34,6 +34,9 @@ FAULTS = {
     "server": (),
 }
 """Each is a method of Round, and explains these errors on its mount."""
+LOSING = ("restart", "abandon", "stall", "quota")
+"""These may cost a mount that writes back what it has queued."""
+FLUSHES = "flushes for readers"
 STRETCH = len(CHOICES) // 2
 """Calls of each program before a fault and during it.  Twice as many follow, and so one of each kind."""
 
@@ -44,11 +47,14 @@ class Plan:
     rounds: int = len(FAULTS)
     faults: Sequence[str] = tuple(FAULTS)
     options: str = ""
+    writers: int = MOUNTS
+    """The programs on the other mounts only read, so that a single writer keeps its lease."""
 
     def __str__(self) -> str:
         faults = f" --faults {' '.join(self.faults)}" if tuple(self.faults) != tuple(FAULTS) else ""
         options = f" -o {self.options}" if self.options else ""
-        return f"python -m tests.checker --seed {self.seed} --rounds {self.rounds}{faults}{options}"
+        writers = f" --writers {self.writers}" if self.writers != MOUNTS else ""
+        return f"python -m tests.checker --seed {self.seed} --rounds {self.rounds}{faults}{options}{writers}"
 
     def options_of(self, mount: int) -> str:
         return ",".join(filter(None, [self.options, "writeback" if mount == 0 and self.seed % 2 else ""]))
@@ -57,7 +63,7 @@ class Plan:
         """Faults and their mounts.  All kinds come before any comes again, and half of them befall the first mount."""
         dice, kinds = Random(self.seed), len(self.faults)
         turns = (dice.sample(self.faults, kinds) for _ in range(math.ceil(self.rounds / kinds)))
-        return [(fault, dice.choice([0, 0, 1, 2])) for turn in turns for fault in turn][: self.rounds]
+        return [(fault, dice.choice([0, 0, 1, 2]) % self.writers) for turn in turns for fault in turn][: self.rounds]
 
 
 @dataclass
@@ -91,8 +97,9 @@ class Round:
         return f"round {self._number}: {self.fault}, mount {self._victim} {options}".strip()
 
     def play(self) -> None:
-        self._finish([self._start("furnish", self._dice.randrange(MOUNTS))])
-        self._working = [self._start("work", mount) for mount in range(MOUNTS) for _ in range(WORKERS)]
+        self._finish([self._start("furnish", self._dice.randrange(self._plan.writers))])
+        tasks = ["work" if mount < self._plan.writers else "read" for mount in range(MOUNTS)]
+        self._working = [self._start(task, mount) for mount, task in enumerate(tasks) for _ in range(WORKERS)]
         self._advance(self._working, STRETCH)
         with getattr(self, f"_{self.fault}")():
             self._advance([one for one in self._working if one.mount != self._victim], STRETCH)
@@ -119,7 +126,8 @@ class Round:
     def _start(self, task: str, mount: int) -> Program:
         (history := self._histories / f"{task[0]}{next(self._names)}").touch()
         words = (task, self._top(mount) / str(self._number), mount, f"{self._plan.seed}.{self._number}", history)
-        command = [sys.executable, "-m", "tests.checker.worker", *map(str, words), self._plan.options_of(mount)]
+        may_lose = mount == self._victim and self.fault in LOSING and "writeback" in self._plan.options_of(mount)
+        command = [sys.executable, "-m", "tests.checker.worker", *map(str, words), "syncs" if may_lose else ""]
         process = subprocess.Popen(command, stdin=subprocess.PIPE, cwd=SOURCES)
         self._stack.callback(process.communicate)  # once the mounts are gone
         self._all.append(Program(mount, history, process))
@@ -224,7 +232,7 @@ class Round:
 
 
 def run(plan: Plan, directory: Path, say: Callable[[str], object]) -> Counter[str]:
-    """How calls have ended.  Raises Violation.  Histories and logs are left in ``directory``."""
+    """How calls have ended, and how often mounts have flushed.  Raises Violation.  ``directory`` gets the logs."""
     with contextlib.ExitStack() as stack, running(1) as machines:
         try:
             for mount in range(MOUNTS):
@@ -233,10 +241,12 @@ def run(plan: Plan, directory: Path, say: Callable[[str], object]) -> Counter[st
             for each in rounds:
                 say(str(each))
                 each.play()
+            flushes = sum(one.statistics.get(FLUSHES, 0) for one in mounts.records(machines.cluster))
             machines.mount(MOUNTS, plan.options)  # which has nothing in its caches
             for each, audit in [(each, each.audit(MOUNTS)) for each in rounds]:  # at once: some wait for dead mounts
                 say(f"{each}: read by a new mount")
                 each.judge([audit])
         finally:
             shutil.copytree(processes.log_directory(machines.cluster), directory / "logs")
-    return Counter(f"{call.kind} {call.error or 'OK'}" for each in rounds for call in each.calls())
+    endings = Counter(f"{call.kind} {call.error or 'OK'}" for each in rounds for call in each.calls())
+    return endings + Counter({FLUSHES: int(flushes)})

@@ -17,6 +17,13 @@ def test_programs_get_the_right_result_or_an_error(tmp_path):
     assert all(seen[f"{kind} OK"] >= 50 for kind, _ in CHOICES), seen
 
 
+def test_readers_see_what_the_only_writer_has_queued(tmp_path):
+    plan = Plan(seed=1, rounds=2, faults=["server", "program"], writers=1)
+    print(plan, f"\nhistories and logs: {tmp_path}")
+    seen = run(plan, tmp_path, print)
+    assert seen["flushes for readers"] > 0, seen
+
+
 def test_locks_that_hold_only_within_a_mount_are_found_out(tmp_path):
     with pytest.raises(Violation, match=r"^(ledger|guarded|slots)"):
         run(Plan(seed=2, rounds=3, faults=["program"], options="locallocks"), tmp_path, print)

@@ -1,6 +1,7 @@
-"""A program on one mount: ``python -m tests.checker.worker TASK FOLDER MOUNT SEED HISTORY [writeback]``.
+"""A program on one mount: ``python -m tests.checker.worker TASK FOLDER MOUNT SEED HISTORY [syncs]``.
 
-It works until its input ends, or its mount does.  It imports nothing of qunfs.
+It works until its input ends, or its mount does.  It imports nothing of qunfs.  It *syncs* on a mount that
+writes back and is about to be killed, cut off or refused its blocks: only fsync makes a change count then.
 """
 
 import contextlib
@@ -34,6 +35,7 @@ CHOICES = (
     *[("save", "conf"), ("load", "conf"), ("claim", "jobs"), ("probe", "shape")] * 2,
     ("swap", "shape"),
 )
+READS = tuple(choice for choice in CHOICES if choice[0] in ("read", "load", "probe"))
 AUDIT = (
     *[("read", log) for log in LOGS],
     *[("look", counter) for counter in COUNTERS],
@@ -48,7 +50,7 @@ ORIGIN = "origin"
 FILE, DIRECTORY = "file", "directory"
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 BELIEF_S = 0.055
-"""For so long after a queued change has arrived, other mounts may go by a directory's old name or a name's old type."""
+"""For so long after a late change has arrived, other mounts may go by a directory's old name or a name's old type."""
 DEAD = ("ENOTCONN", "ECONNABORTED")
 
 
@@ -97,8 +99,8 @@ def lock_description(fd, how, length, start):
 
 
 class Worker:
-    def __init__(self, mount, seed, history, writes_back):
-        self._mount, self._seed, self._history, self._writes_back = mount, seed, history, writes_back
+    def __init__(self, mount, seed, history, syncs):
+        self._mount, self._seed, self._history, self._syncs = mount, seed, history, syncs
         self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
         self._numbers, self._kept, self._jobs = count(), {}, []
 
@@ -150,7 +152,7 @@ class Worker:
             self._linger()
             if keeps:
                 os.fsync(fd)
-        if self._writes_back and not keeps:
+        if self._syncs and not keeps:
             self._linger()
             sync_names()
 
@@ -159,7 +161,7 @@ class Worker:
             os.truncate(log, 0)
         else:
             os.close(os.open(log, os.O_WRONLY | os.O_TRUNC))
-        if self._writes_back:
+        if self._syncs:
             sync_names()
 
     def read(self, name):
@@ -172,7 +174,7 @@ class Worker:
 
     def save(self, name):
         self._replace(name, record(self._name, self._dice.choice(SIZES)))
-        if self._writes_back:
+        if self._syncs:
             sync_names()
 
     def _replace(self, name, data):
@@ -197,7 +199,7 @@ class Worker:
                 os.rename(f"{jobs}/{job}", f"taken/{job}")
                 won.append(job)
         self._jobs = [job for job in self._jobs if job not in tried]
-        if self._writes_back:
+        if self._syncs:
             sync_names()
         self._tell(records=won)
 
@@ -213,7 +215,7 @@ class Worker:
         with opened(spare if kind == FILE else f"{spare}/inner", os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
             self._write(fd, record(self._name, 30))
         exchange(spare, name)
-        if self._writes_back:
+        if self._syncs:
             sync_names()
             time.sleep(BELIEF_S)
 
@@ -262,7 +264,7 @@ class Worker:
             if counter == "ledger":
                 self._reshape(fd, states)
             self._linger()
-        if counter == "guarded" and self._writes_back:
+        if counter == "guarded" and self._syncs:
             sync_names()
 
     def _reshape(self, fd, states):
@@ -289,20 +291,20 @@ def furnish(folder):
         os.mkdir(name)
     for name in (*LOGS, "guard", *files):
         Path(name).write_bytes(files.get(name, b""))
-    sync_names()
 
 
 def main(task, folder, mount, seed, history, options=""):
     if task == "furnish":
         return furnish(Path(folder))
     os.chdir(folder)
-    worker, dice = Worker(int(mount), seed, Path(history), "writeback" in options), Random(seed + Path(history).name)
+    worker, dice = Worker(int(mount), seed, Path(history), "syncs" in options), Random(seed + Path(history).name)
     if task == "audit":
         for choice in AUDIT:
             worker.call(*choice)
         return None
+    choices = READS if task == "read" else CHOICES
     while True:
-        for choice in dice.sample(CHOICES, len(CHOICES)):
+        for choice in dice.sample(choices, len(choices)):
             if select.select([sys.stdin], [], [], 0)[0] or (error := worker.call(*choice)) in DEAD:
                 return None
             if error:

@@ -25,7 +25,7 @@ from tests.support.programs import eventually, stopped
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=3, b=0, contents="replicated") as made:
+    with running_site(clients=4, b=0, contents="replicated") as made:
         yield made
 
 
@@ -37,6 +37,11 @@ def holder(site):
 @pytest.fixture(scope="module")
 def other(site):
     return site.mount(ASKING)
+
+
+@pytest.fixture(scope="module")
+def replicas(site):
+    return site.observer()
 
 
 @pytest.fixture(scope="module")
@@ -68,30 +73,28 @@ def replace_conf(here):
     return text
 
 
-def test_close_waits_for_no_server_and_fsync_for_all(site, holder, other, here):
+def test_close_waits_for_no_server_and_fsync_for_all(site, holder, other, replicas, here):
     with ThreadPoolExecutor(1) as threads:
         with without_blocks(site):
             text = replace_conf(here)
             assert (here / "conf").read_text() == text
             syncing = threads.submit(fsync, here / "conf")
-            eventually((other.view(here) / "tmp").exists)  # what came before the commit has left
-            assert (other.view(here) / "tmp").stat().st_size == 0
-            assert (other.view(here) / "conf").stat().st_size == len("old")
+            eventually((replicas.view(here) / "tmp").exists)  # what came before the commit has left
+            assert (replicas.view(here) / "tmp").stat().st_size == 0
+            assert (replicas.view(here) / "conf").stat().st_size == len("old")
             assert not syncing.done()
         syncing.result()
     assert not holder.unsent()
     assert (other.view(here) / "conf").read_text() == text
 
 
-def test_random_work_is_like_an_array_of_bytes_here_at_once_and_elsewhere_after_fsync(holder, other, here):
+def test_random_work_is_like_an_array_of_bytes_here_and_elsewhere(holder, other, here):
     dice, model, path, queued = random.Random(1), bytearray(b"old"), here / "conf", 0
     for turn in range(30):
         with opened(path) as fd:
             for _ in range(dice.randrange(4)):
                 change(fd, model, dice)
         queued += carried(holder)
-        if turn % 10 == 9:
-            fsync(here)
         with opened(other.view(path) if turn % 10 == 9 else path) as fd:
             is_right = dice.choice(READERS)(fd, len(model)) == model
         assert is_right, turn
@@ -243,11 +246,11 @@ def test_an_append_whose_blocks_are_refused_fails_the_next_fsync(site, holder, o
     assert (here / "conf").read_text() == (other.view(here) / "conf").read_text() == "old"
 
 
-def test_nothing_is_queued_under_a_lock(holder, other, here):
+def test_nothing_is_queued_under_a_lock(holder, replicas, here):
     with opened(here / "conf") as fd:
         fcntl.flock(fd, fcntl.LOCK_EX)
         (here / "guarded").write_text("new")
-        assert (other.view(here) / "guarded").read_text() == "new"
+        assert (replicas.view(here) / "guarded").read_text() == "new"
     (here / "free").write_text("new")
     assert carried(holder)
 
@@ -309,5 +312,4 @@ def test_queued_commits_count_holes(other, here):
     with (here / "sparse").open("wb") as file:
         file.seek(8 << 20)
         file.write(b"end")
-    fsync(here)
     assert other.view(here / "sparse").stat().st_blocks * 512 == 256 << 10

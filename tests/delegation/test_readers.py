@@ -1,7 +1,6 @@
 """The rules of docs/internals/delegations.md, "Readers"."""
 
 from dataclasses import replace
-from itertools import count
 
 import pytest
 
@@ -39,12 +38,12 @@ def step(lease: bytes, steps: int, own: bytes = b""):
 
 def work_until_queued(holder: Actor) -> int:
     """Change FILE until that is queued, and return how many changes were written through."""
-    for through in count():
+    for through in range(2000):
         ticket = holder.begin(chmod(FILE, 0o600))
         if ticket in holder.completions:
             return through
         assert holder.reply(ticket).ok
-        assert through < 2000
+    raise AssertionError("the holder never queues again")
 
 
 class Worker:

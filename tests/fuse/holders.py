@@ -9,17 +9,20 @@ import threading
 from collections.abc import Iterator
 from itertools import count
 from pathlib import Path
+from unittest.mock import patch
 
 from qunfs import cluster
 from qunfs.host import mounts, processes
 from qunfs.vfs.journal import NAME, JournalFile
 from tests.fuse.conftest import REPOSITORY, is_mounted
+from tests.fuse.lingering import OBSERVES
 from tests.support.clusters import running
 from tests.support.programs import eventually, said, skip_without_fuse, stopped
 
 PATIENCE_S = 120.0
 HANG_S = 900.0
 ASKING = "attr_timeout=0,entry_timeout=0"
+READ_ONLY = "guest"
 
 _numbers = count()
 
@@ -66,7 +69,8 @@ class Mount:
             self._spawn()
         eventually(lambda: "ready\n" in self.log.read_text() or self.process.poll() is not None)
         assert self.process.poll() is None, self.log.read_text()
-        self._home.mkdir(exist_ok=True)
+        if self.client != READ_ONLY:
+            self._home.mkdir(exist_ok=True)
 
     def kill(self, detach: bool = True) -> None:
         self.process.kill()
@@ -124,13 +128,18 @@ class Site:
         self.cluster, self._endings = made, endings
         self.mounts: list[Mount] = []
 
-    def mount(self, options: str = "", lingers: bool = False, contents: Path | None = None) -> Mount:
-        """A mount of the next client."""
-        mount = Mount(self.cluster, self.cluster.clients[len(self.mounts)].name, options, lingers, contents)
+    def mount(self, options: str = "", lingers: bool = False, contents: Path | None = None, client: str = "") -> Mount:
+        """A mount of the next client, unless one is named."""
+        mount = Mount(self.cluster, client or self.cluster.clients[len(self.mounts)].name, options, lingers, contents)
         self.mounts.append(mount)
         self._endings.callback(mount.kill)
         mount.start()
         return mount
+
+    def observer(self) -> Mount:
+        """A mount that shows what the replicas have, whatever others have queued."""
+        with patch.dict(os.environ, {OBSERVES: "1"}):
+            return self.mount(ASKING, lingers=True)
 
     def without_quorum(self) -> contextlib.AbstractContextManager[None]:
         return stopped(*[processes.replica_pid(self.cluster, server) for server in range(self.cluster.n)])
@@ -143,7 +152,9 @@ def running_site(clients: int, b: int = 1, contents: str = "local") -> Iterator[
     with contextlib.ExitStack() as endings:
         base = Path(endings.enter_context(tempfile.TemporaryDirectory(prefix="qunfs-holders-")))
         base.chmod(0o755)
-        site = Site(endings.enter_context(running(base / "c", b=b, clients=clients, contents=contents)), endings)
+        site = Site(
+            endings.enter_context(running(base / "c", READ_ONLY, b=b, clients=clients, contents=contents)), endings
+        )
         watchdog = threading.Timer(HANG_S, lambda: [mount.process.kill() for mount in site.mounts])
         watchdog.start()
         endings.callback(watchdog.cancel)

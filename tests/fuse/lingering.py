@@ -16,6 +16,8 @@ AGO_MAX = "TEST_AGO_MAX_NS"
 """In the environment, so that a test need not keep a file open for a minute."""
 FAR = "TEST_FAR"
 """In the environment: the mount takes its replicas for distant ones."""
+OBSERVES = "TEST_OBSERVES"
+"""In the environment: the mount shows what the replicas have, and asks no holder for its queue."""
 
 if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
@@ -27,5 +29,6 @@ if __name__ == "__main__":
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
         patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),
+        patch("qunfs.protocol.client.query._not_covered", lambda *_: []) if OBSERVES in os.environ else nullcontext(),
     ):
         main()

@@ -26,14 +26,18 @@ TIME_NS = 1_000_000_000_123_456_789
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=8) as made:
+    with running_site(clients=9) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
 def other(site):
-    """It shows what the replicas have."""
     return site.mount(ASKING)
+
+
+@pytest.fixture(scope="module")
+def replicas(site):
+    return site.observer()
 
 
 @pytest.fixture(scope="module")
@@ -89,7 +93,6 @@ def test_the_holder_answers_without_asking(default, use):
 def test_the_holder_sees_what_another_mount_has_completed(holder, other):
     here = holder.delegated()
     (here / "f").write_text("text")
-    fsync(here)
     assert not (here / "new").exists()
     recalled = holder.counter("leases recalled")
     os.truncate(other.view(here / "f"), 0)
@@ -104,12 +107,10 @@ def test_the_holder_sees_what_another_mount_has_completed(holder, other):
 def test_the_holder_opens_by_the_present_names(holder, other, moved):
     """Renaming a directory that is not delegated recalls nothing."""
     here = holder.delegated()
-    fsync(here)
     above = here / "above"
     other.view(above).mkdir()
     eventually(holder.gathers)
     (above / "f").write_text("old")
-    fsync(above)
     assert (above / "f").read_text() == "old"
     backup = here / "f" if moved == "file" else above.with_name("backup")
     other.view(above / "f" if moved == "file" else above).rename(other.view(backup))
@@ -118,15 +119,15 @@ def test_the_holder_opens_by_the_present_names(holder, other, moved):
     assert (backup if moved == "file" else backup / "f").read_text() == "old"
 
 
-def test_reading_takes_nothing_from_the_holder(gatherer, other):
-    here = gatherer.delegated()
+def test_reading_takes_nothing_from_a_default_mount(default, other):
+    here = default.delegated()
     (here / "sent").symlink_to("target")
-    fsync(here)
-    (here / "unsent").mkdir()
-    with stopped(gatherer.process.pid):
-        assert os.readlink(other.view(here / "sent")) == "target"
-    assert names(other.view(here)) == ["sent"]
-    assert gatherer.unsent() == 1
+    with (here / "open").open("x") as file:
+        os.fchmod(file.fileno(), 0o600)
+        with stopped(default.process.pid):
+            assert os.readlink(other.view(here / "sent")) == "target"
+        assert names(other.view(here)) == ["open", "sent"]
+        assert default.unsent() == 1
 
 
 def test_a_stopped_holder_is_waited_out_and_knows_it(default, other):
@@ -167,14 +168,14 @@ def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
 
 
 @pytest.mark.parametrize("options", ["", "async"])
-def test_gathered_changes_leave_by_themselves(site, other, options):
+def test_gathered_changes_leave_by_themselves(site, replicas, options):
     mount = site.mount(options)
     path = mount.delegated() / "f"
     with path.open("x") as file:
         before = mount.journal.read_bytes()
         os.fchmod(file.fileno(), 0o604)
         assert mount.journal.read_bytes() != before
-        eventually(lambda: other.view(path).exists() and mode_of(other.view(path)) == 0o604)
+        eventually(lambda: replicas.view(path).exists() and mode_of(replicas.view(path)) == 0o604)
     mount.kill()
 
 
@@ -196,7 +197,6 @@ def test_copies_keep_users_apart(holder, other):
 
     as_user(1001, first)
     as_user(1002, second)
-    fsync(here)
     owners = {path.name: path.stat().st_uid for path in other.view(here).rglob("*")}
     assert owners == {"private": 1001, "f": 1001, "mine": 1002}
 
@@ -204,7 +204,7 @@ def test_copies_keep_users_apart(holder, other):
 # ---- async
 
 
-def test_changes_are_acknowledged_before_they_are_sent(gatherer, other):
+def test_changes_are_acknowledged_before_they_are_sent(gatherer, other, replicas):
     here = gatherer.delegated()
     (here / "f").write_text("closed")
     (here / "d").mkdir()
@@ -215,13 +215,12 @@ def test_changes_are_acknowledged_before_they_are_sent(gatherer, other):
     (here / "l").unlink()
     (here / "d").rmdir()
     assert names(here) == ["p", "s"]
-    assert names(other.view(here)) == []
-    fsync(here)
+    assert names(replicas.view(here)) == []
     assert names(other.view(here)) == ["p", "s"]
     assert other.view(here / "p").stat().st_ctime_ns == (here / "p").stat().st_ctime_ns
 
 
-def test_changes_show_in_their_order(gatherer, other):
+def test_changes_arrive_in_their_order(gatherer, replicas):
     first, second = gatherer.delegated(), gatherer.delegated()
     gathered, total = gatherer.counter("updates gathered"), 40
 
@@ -232,7 +231,7 @@ def test_changes_show_in_their_order(gatherer, other):
         fsync(first)
 
     def has_all():
-        later, earlier = names(other.view(second)), names(other.view(first))
+        later, earlier = names(replicas.view(second)), names(replicas.view(first))
         assert earlier == [f"{number:02}" for number in range(len(earlier))]
         assert later == earlier[: len(later)]
         return len(later) == total
@@ -242,7 +241,7 @@ def test_changes_show_in_their_order(gatherer, other):
 
 
 @pytest.mark.parametrize("how", ["file", "directory", "sync", "umount"])
-def test_after_fsync_or_umount_the_replicas_have_everything(gatherer, other, how):
+def test_after_fsync_or_umount_the_replicas_have_everything(gatherer, replicas, how):
     unrelated = gatherer.delegated() / "f"
     unrelated.touch()
     path = gatherer.delegated() / "f"
@@ -257,19 +256,17 @@ def test_after_fsync_or_umount_the_replicas_have_everything(gatherer, other, how
         subprocess.run(["sync", gatherer.path], check=True)
     else:
         fsync(unrelated if how == "file" else unrelated.parent)
-    assert other.view(path).stat().st_size == 5
+    assert replicas.view(path).stat().st_size == 5
 
 
 def test_another_mount_comes_after_all_that_was_acknowledged(gatherer, other):
     here = gatherer.delegated()
     (here / "lock").touch(exist_ok=False)
     assert gatherer.unsent()
-    with refused(errno.ENOENT):
-        other.view(here / "lock").unlink()
     with refused(errno.EEXIST):
         other.view(here / "lock").touch(exist_ok=False)
-    fsync(here)
-    assert names(here) == ["lock"]
+    other.view(here / "lock").unlink()
+    assert names(here) == []
 
 
 # ---- many clients
@@ -289,10 +286,8 @@ def test_a_race_with_a_holder_has_one_winner(holder, other, race):
     (here / "f").touch()
     (here / "a").mkdir()
     (here / "b").mkdir()
-    fsync(here)
     ours, theirs = RACES[race]
     assert at_once([partial(ours, here), partial(theirs, other.view(here))]).count(None) == 1
-    fsync(here)
     assert names(here) == names(other.view(here))
     assert list(other.view(here).rglob("b"))
 
@@ -321,7 +316,6 @@ def test_all_mounts_see_the_same_growing_times(holder, other):
     for where in (path, path, path, other.view(path), path):
         where.chmod(0o600 + len(ctimes))
         ctimes.append(where.stat().st_ctime_ns)
-        fsync(path)
         seen = other.view(path).stat()
         assert (seen.st_mtime_ns, seen.st_ctime_ns) == (written, ctimes[-1])
     assert ctimes == sorted(set(ctimes))

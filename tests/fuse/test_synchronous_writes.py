@@ -4,13 +4,13 @@ import os
 
 import pytest
 
-from tests.fuse.holders import ASKING, running_site
+from tests.fuse.holders import running_site
 
 
 @pytest.fixture(scope="module", params=["local", "replicated"])
 def mounts(request):
     with running_site(clients=2, b=0, contents=request.param) as site:
-        yield site.mount("writeback", lingers=True), site.mount(ASKING)
+        yield site.mount("writeback", lingers=True), site.observer()
 
 
 @pytest.mark.parametrize("appends", [0, os.O_APPEND], ids=["plain", "append"])

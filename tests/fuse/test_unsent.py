@@ -19,7 +19,7 @@ from tests.support.programs import eventually, said, stopped
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=5) as made:
+    with running_site(clients=6) as made:
         yield made
 
 
@@ -31,6 +31,11 @@ def holder(site):
 @pytest.fixture(scope="module")
 def other(site):
     return site.mount(ASKING)
+
+
+@pytest.fixture(scope="module")
+def replicas(site):
+    return site.observer()
 
 
 def filled(holder, *files):
@@ -80,7 +85,7 @@ def test_a_killed_mount_loses_nothing_and_leaves_nothing(site, holder, other):
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_folded_changes_arrive_as_they_were_shown(holder, other, is_killed):
+def test_folded_changes_arrive_as_they_were_shown(holder, replicas, is_killed):
     path = holder.delegated() / "f"
     with path.open("wb", buffering=0) as file:
         file.write(b"12345")
@@ -93,7 +98,7 @@ def test_folded_changes_arrive_as_they_were_shown(holder, other, is_killed):
         holder.kill()
         holder.start()
     fsync(path.parent)
-    found = other.view(path).stat()
+    found = replicas.view(path).stat()
     assert (found.st_size, found.st_mode, found.st_mtime_ns, found.st_ctime_ns) == (5, 0o100640, 2, shown.st_ctime_ns)
 
 
@@ -280,11 +285,17 @@ def test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent(site, other, 
     mount.kill()
 
 
-def test_fsck_and_dump_take_nothing_from_a_holder(site, holder, tmp_path):
+@pytest.mark.parametrize("command", ["fsck", "dump"])
+def test_fsck_and_dump_have_the_queue_sent_and_leave_the_lease(site, holder, tmp_path, command):
     here = filled(holder, "sent-before-the-dump")
+    leases = eventually(lambda: holder.counter("leases"))
     (here / "unsent-at-the-dump").mkdir()
-    said("fsck", site.cluster.directory, "--client", holder.client)
-    said("dump", site.cluster.directory, tmp_path / "dump")
-    assert "sent-before-the-dump" in (tmp_path / "dump").read_text()
-    assert "unsent-at-the-dump" not in (tmp_path / "dump").read_text()
     assert holder.unsent() == 1
+    if command == "fsck":
+        said("fsck", site.cluster.directory, "--client", holder.client)
+    else:
+        said("dump", site.cluster.directory, tmp_path / "dump")
+        assert "unsent-at-the-dump" in (tmp_path / "dump").read_text()
+    assert not holder.unsent()
+    eventually(holder.gathers)
+    assert holder.counter("leases") == leases

@@ -20,7 +20,7 @@ from qunfs.objects.lock_names import bell_of, ledger_of
 from qunfs.objects.locks import PUBLISH
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
-from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, object_of
+from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
@@ -101,6 +101,7 @@ class Tree:
         assert found is not None
         views = self.state.views(order)
         packed = msgpack.packb(argument)
+        following = next_serial(self.serial, self.sequence % 2 == 0)
         if found.kind is MethodClass.QUERY:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred, lease=_lease(0)), views)
         else:

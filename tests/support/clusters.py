@@ -10,6 +10,7 @@ from typing import Any
 
 from qunfs import cluster
 from qunfs.cluster import Cluster
+from qunfs.cluster.changing import add_client
 from qunfs.host import mounts, processes
 from tests.support.programs import done
 
@@ -18,9 +19,11 @@ SHARED_CLIENTS = 12
 
 
 @contextmanager
-def running(directory: Path, **options: Any) -> Iterator[Cluster]:
+def running(directory: Path, read_only: str = "", **options: Any) -> Iterator[Cluster]:
     """A new cluster whose replicas run, for tests that stop, damage, change or count.  ``options``: cluster.create."""
     made = cluster.create(directory, **options)
+    if read_only:
+        made = add_client(directory, read_only, rights="ro")
     try:
         processes.start_and_wait(made, range(made.n), ASYNC)
         yield made
