@@ -106,7 +106,7 @@ class Holder(StandIn):
 
     def chain_due(self) -> float | None:
         """From when :meth:`take_output` has the next chain.  Gathering changes nothing else of :meth:`next_tick`."""
-        return self.sender.due(bool(self._held_back) or not self.tenure.lease)
+        return self.sender.due(bool(self._held_back) or not self.tenure.lease or self.tenure.is_asked())
 
     def submit_flush(self, now: float, until: int | None = None) -> int:
         """The ticket of a completion that comes when the replicas have all that is gathered, or so many entries."""

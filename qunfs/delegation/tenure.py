@@ -112,6 +112,10 @@ class Tenure:
                 return
             self._follow(row)
 
+    def is_asked(self) -> bool:
+        """Return whether a reader waits for the queue."""
+        return self._row.stage is Stage.ASKED
+
     def wants_step(self, is_flushed: bool) -> bool:
         """Return whether the holder is to move its lease to the next stage.
 
