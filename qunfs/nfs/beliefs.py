@@ -45,7 +45,8 @@ class Beliefs:
         """Return when no mount takes a name for another type than that of the object which has just got it."""
         former = self._taken.get((directory, name))
         if former is not None and holder is not None and former[0] is not holder.type:
-            await trio.sleep_until(former[1])
+            # An earlier run of trio may have noted the time, by a clock of its own.
+            await trio.sleep_until(min(former[1], trio.current_time() + WAIT_S))
 
     async def outlast_path(self) -> None:
         """Return when no mount goes by the name that a directory had until now."""

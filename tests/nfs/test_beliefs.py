@@ -4,6 +4,7 @@ import random
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from qunfs.nfs.beliefs import WAIT_S
 from qunfs.nfs.service import MetadataService
@@ -51,3 +52,20 @@ async def test_only_a_moved_directory_or_another_type_waits(autojump_clock, step
         result = await {**STEPS, "link": link}[step](service, *map(str.encode, names))
         assert result.status is nfsstat3.NFS3_OK
     assert trio.current_time() - began == pytest.approx(waits * WAIT_S)
+
+
+def test_a_service_that_outlives_its_trio_run_waits_no_longer():
+    """Each run of trio has a clock of its own, which may be days behind the last one."""
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+
+    async def replace_file():
+        await trio.sleep(86_400)
+        await STEPS["create"](service, b"x")
+        await STEPS["remove"](service, b"x")
+
+    async def by_directory():
+        await STEPS["mkdir"](service, b"x")
+        return trio.current_time()
+
+    trio.run(replace_file, clock=MockClock(autojump_threshold=0))
+    assert trio.run(by_directory, clock=MockClock(autojump_threshold=0)) == pytest.approx(WAIT_S)
