@@ -1,6 +1,7 @@
 """``python -m tests.fuse.lingering qunfs mount ...``: a mount whose gathered updates stay until somebody needs them.
 
-So a test need not hit the 30 ms in which they are unsent.  The mount also takes a new lease right after a recall, and
+So a test need not hit the 30 ms in which they are unsent.  The mount also is quick to queue again after a recall or a
+reader, and
 publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
 """
 
@@ -26,6 +27,7 @@ if __name__ == "__main__":
         patch("qunfs.delegation.sender.DRAIN_S", 3600.0),  # or a busy machine's slow chains would stop the gathering
         patch("qunfs.delegation.tenure.PAUSE_FIRST_S", 0.0),
         patch("qunfs.delegation.tenure.UPDATES_BEFORE", 1),
+        patch.multiple("qunfs.delegation.tenure", THROUGH_FIRST=1, THROUGH_MAX=1),
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
         patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),

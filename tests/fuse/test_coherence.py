@@ -106,7 +106,7 @@ def test_an_api_client_sees_it(site, holder):
         async with qunfs.connect(site.cluster, "client-5") as client:
             return await client.nfs.lookup(qunfs.Credentials(os.getuid(), os.getgid()), directory, b"f")
 
-    assert trio.run(look).attributes.size == 5
+    assert trio.run(look).obj_attributes.size == 5
 
 
 def test_an_nfs_server_sees_it(site, holder, tmp_path):
@@ -144,10 +144,10 @@ def test_a_reader_goes_on_without_a_stopped_holder(holder, reader):
     assert names(reader.view(here)) == ["sent", "unsent"]
 
 
-@pytest.mark.parametrize("command", ["status --check", "compact", "gc", "scrub", "locks", "inspect"])
+@pytest.mark.parametrize("command", ["status --check", "compact", "contents gc", "contents scrub", "locks", "inspect"])
 def test_commands_leave_the_queue_alone(site, holder, command):
     here = holder.delegated()
     queued(holder, (here / "unsent").mkdir)
-    name, *more = command.split()
-    said(name, site.cluster.directory, *more, *([f"/{here.relative_to(holder.path)}"] if name == "inspect" else []))
+    path = [f"/{here.relative_to(holder.path)}"] if command == "inspect" else []
+    said(*command.split(), site.cluster.directory, *path)
     assert holder.unsent()
