@@ -85,6 +85,16 @@ def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
     assert Job(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results
 
 
+def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) -> None:
+    job, top = Job(tmp_path / "source", ["untars", "untars-at-once"], 10, 1), tmp_path / "top"
+    top.mkdir()
+    for step in job.steps:
+        job.run(step.before, top)
+        assert job.run(step.command, top) == []
+    job.check_results(top)
+    assert len(list(top.glob("*/*/tree/lib"))) == 16
+
+
 def test_cold_steps_run_on_one_tree(tmp_path: Path) -> None:
     job = Job(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)
     assert [step.name for step in job.steps if step.cold] == ["cold-ls", "cold-git-status", "cold-rm"]

@@ -63,8 +63,8 @@ def work(
     which follows a remount and stays out of the mean.  They run on a mount, on a plain pyfuse3 passthrough and on the
     directory beneath, in turns.  Each ends with an fdatasync of the top directory, and its result is checked.
     More run only when they are named: sqlite-insert makes a transaction for each entry, and sqlite-select ten; rm-all
-    removes the tree with what git-commit has added; postmark is a whole run of PostMark; cold-ls, cold-git-status and
-    cold-rm each follow a remount.
+    removes the tree with what git-commit has added; untars unpacks eight trees in a row, and untars-at-once side by
+    side; postmark is a whole run of PostMark; cold-ls, cold-git-status and cold-rm each follow a remount.
 
     \b
     Example:

@@ -33,6 +33,8 @@ class Step:
 
 
 _UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
+_TOPS: Final = "for n in 1 2 3 4 5 6 7 8; do mkdir -p {}/$n; done"
+_UNTARS: Final = f"for top in {{}}/*; do {_UNTAR} -C $top || echo failed {{}} done; wait"
 _MD5SUM: Final = "find tree/lib -type f -exec md5sum {} +"
 _FIND: Final = r"find tree/lib -type f -printf '%p %s %m %T@\n' -o -printf '%p %m %T@\n'"
 _COMMIT: Final = (
@@ -78,6 +80,8 @@ ON_REQUEST: Final = (
     Step("sqlite-insert", (), f"{_SQLITE} insert"),
     Step("sqlite-select", (), f"{_SQLITE} select", ("sqlite-insert",)),
     Step("rm-all", ("rm",), "rm -rf tree && test ! -e tree", ("untar", "git-commit"), removes="tree"),
+    Step("untars", ("tar",), _UNTARS.format("in-a-row", ";"), before=_TOPS.format("in-a-row"), result="in-a-row"),
+    Step("untars-at-once", ("tar",), _UNTARS.format("at-once", "&"), before=_TOPS.format("at-once"), result="at-once"),
     Step("postmark", ("postmark", "grep"), _POSTMARK, before="mkdir postmark"),
     Step("cold-ls", ("ls", "grep", "tr", "cut"), _LS, ("untar",), cold=True),
     Step("cold-git-status", ("git",), _STATUS, ("untar", "git-commit"), cold=True),
