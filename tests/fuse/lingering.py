@@ -1,8 +1,7 @@
 """``python -m tests.fuse.lingering qunfs mount ...``: a mount whose gathered updates stay until somebody needs them.
 
-So a test need not hit the 30 ms in which they are unsent.  The mount also is quick to queue again after a recall or a
-reader, and
-publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
+So a test need not hit the 30 ms in which they are unsent.  The mount also queues again right after a recall or a
+reader, and publishes its counters often.  It needs QUNFS_PURE=1, since compiled code has its constants built in.
 """
 
 import os
