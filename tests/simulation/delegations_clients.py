@@ -6,6 +6,7 @@ from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
 from qunfs.delegation.backlog import _FOLDED, Backlog
+from qunfs.delegation.conflicts import SETATTR
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
 from qunfs.delegation.tenure import UPDATES_BEFORE
 from qunfs.nfs.calls import parse_answer
@@ -105,7 +106,11 @@ class Mount(Stalling):
         fields = unpack(record)
         if fields[0] == _FOLDED:
             member = parse_operation_untrusted(unpack(fields[1])[1])
-            self.world.oracles.folded(self.client.backlog.entries[-1].member.version, member)
+            entries = self.client.backlog.entries
+            file = member.home if member.method == SETATTR else unpack(member.argument)[2]
+            first = next(entry for entry in reversed(entries) if file in entry.member.objects)
+            self.world.seen["updates folded past others"] += first is not entries[-1]
+            self.world.oracles.folded(first.member.version, member, file in self.client.deferred)
 
     # ---- faults
 
@@ -177,7 +182,8 @@ class Mount(Stalling):
 
     def ask_update(self, call: Call) -> int:
         self._seem_busy(call.home)
-        self.client.deferred[:] = [call.home] if self._defers(call) else []
+        is_open = self._defers(call) and (self.folder.mode is not Mode.ASYNC or self.chance.random() < 0.6)
+        self.client.deferred[:] = [call.home] if is_open else []
         asked = self.world.oracles.number(self.address.index, call, self.client.tenure.lease)
         self.world.trace(f"{self.address} asks for {asked}")
         ticket = super().ask_update(asked.call)
@@ -185,7 +191,7 @@ class Mount(Stalling):
         return self._begun(ticket, self.world.oracles.owed(self.address.index))
 
     def _defers(self, call: Call) -> bool:
-        return self.folder.defers and call.method == "attr.setattr"
+        return self.folder.defers and call.method == SETATTR
 
     def ask_queries(self, calls: Sequence[Call]) -> int:
         earlier = [asked for asked in self.world.oracles.owed(self.address.index) if any(map(asked.meets, calls))]

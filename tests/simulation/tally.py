@@ -45,6 +45,7 @@ _OF_DELEGATIONS: Final = (
     "updates overtaken",
     "updates replayed",
     "updates folded",
+    "updates folded past others",
     "updates gathered late",
     "journal failures",
     "cancellations",
