@@ -2,24 +2,30 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import TOPOLOGY, is_valid
 from tests.simulation.delegations_clients import Abuser, Folder, HomeWork, Mount
+from tests.simulation.delegations_liars import LeaseLiar, Pest
 from tests.simulation.delegations_oracles import DelegationOracles, Witness, numbered_registry
+from tests.simulation.delegations_readers import ReaderOracle, ReadersJournal
 from tests.simulation.files import CRED, FilesWorld
-from tests.simulation.files_journal import FilesJournal
 from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
-from tests.simulation.servers import READ_WRITE
+from tests.simulation.servers import READ_ONLY, READ_WRITE
 from tests.simulation.world import ROGUES
 from tests.support.file_work import Tree, TreeWork
 
 HOLDERS: Final = (1, 2)
 VISITOR: Final = 3
 """It has no directory of its own, and in most runs takes no leases."""
+READER: Final = 4
+"""It may only read."""
+PEST: Final = ROGUES + 1
 STEPS: Final = 14
+WATCHES_MAX: Final = 2
 DISTURBANCES_MAX: Final = 3
 """Too few to use up anybody's patience with a correct holder."""
 DRAIN_S: Final = 40.0
@@ -29,8 +35,9 @@ DRAIN_S: Final = 40.0
 class DelegationsWorld(FilesWorld):
     """Steps of work with faults in between; then faults stop, and everything must come to an end."""
 
-    CLIENT = Mount
+    CLIENT, LIAR = Mount, LeaseLiar
     oracles: DelegationOracles
+    journal: ReadersJournal
     clients: list[Mount]
 
     # ---- making it
@@ -40,7 +47,8 @@ class DelegationsWorld(FilesWorld):
         self.oracles = DelegationOracles(self.quorums, self._choose_liars(), self.clock)
         for obj, rows in self.genesis.items():
             self.oracles.meet(obj, tuple(sorted(rows.items())))
-        self.journal = FilesJournal(self.oracles, self.tree)
+        self.journal = ReadersJournal(self.oracles, self.tree)
+        self.readers = ReaderOracle(self.oracles)
 
     def _make_weather(self) -> None:
         """Milder than usual, since these runs last for seconds and leases must come about."""
@@ -64,18 +72,27 @@ class DelegationsWorld(FilesWorld):
     def _grant_rights(self, correct: int) -> None:
         super()._grant_rights(correct)
         self.rights.update(dict.fromkeys((*HOLDERS, VISITOR), READ_WRITE))
+        self.rights.update(dict.fromkeys((READER, PEST), READ_ONLY))
 
     def _make_clients(self) -> None:
         self._incarnations, self._faults_on, self.rogues = 0, True, []
-        self._disturbances = 0
+        self._disturbances = self._watches = 0
         self._folders: dict[int, Folder] = {}
         self._gathers = self.chance.random() < 0.7
         is_abused = self.chance.random() < 0.35
         self.has_forged_passes = is_abused and self.chance.random() < 0.5
         self.clients = [Mount(self, index, 0, 0) for index in (*HOLDERS, VISITOR)]
         self.clients += [Abuser(self, ROGUES, 0, 0)] if is_abused else []
+        self._writers = len(self.clients)
+        """The first so many clients may write.  The reader follows them."""
+        self.clients.append(Mount(self, READER, 0, 0))
+        self.clients += [Pest(self, PEST, 0, 0)] if self._gathers and self.chance.random() < 0.3 else []
 
     # ---- what its parts ask
+
+    @property
+    def reader(self) -> Mount:
+        return self.clients[self._writers]
 
     def folder_of(self, index: int) -> Folder:
         """What a client's mount finds when it starts."""
@@ -121,9 +138,15 @@ class DelegationsWorld(FilesWorld):
         for index, folder in self._folders.items():
             log = "\n".join(folder.log)
             self.oracles.check_told(index, log.count("was acknowledged and"), log.count("has taken the name"))
-        if not self._gathers and not self.has_forged_passes:
+        if self._has_one_order():
             self.journal.finish()
+            self.seen["histories with write-back searched"] += self.oracles.seen["reads of what was queued"] > 0
         self._sum_up()
+
+    def _has_one_order(self) -> bool:
+        """Return whether every acknowledged update has taken effect, and before those that others made after it."""
+        was_overtaken = any(asked.is_overtaken or asked.is_forgotten for asked in self.oracles.asked.values())
+        return not (self.has_forged_passes or was_overtaken or self.oracles.owed())
 
     def _step(self) -> None:
         chance = self.chance
@@ -140,6 +163,9 @@ class DelegationsWorld(FilesWorld):
         if self._disturbances < DISTURBANCES_MAX and chance.random() < likelihood:
             self._disturbances += 1
             self._disturb(place, work)
+        elif self._watches < WATCHES_MAX and holder.backlog.entries and chance.random() < 0.5:
+            self._watches += 1
+            self._watch(place)
         if chance.random() < 0.85:
             self._await_answers(self.clients[place])
             self._pass(10 * self.network.weather.delay_s)  # for a lease to be opened, or an object taken
@@ -152,6 +178,36 @@ class DelegationsWorld(FilesWorld):
             for _ in range(3):
                 mount.chmod(file)
                 self._pass(self.chance.choice((0.0, 0.0002, 0.031)))
+
+    def _watch(self, place: int) -> None:
+        """Somebody reads what a holder has just acknowledged, again and again while that goes on working."""
+        chance = self.chance
+        at = chance.choice((1 - place, len(HOLDERS), self._writers, self._writers))
+        if isinstance(self.clients[-1], Pest):
+            self.clients[-1].pester(self.clients[place].client.tenure.lease)
+        for _ in range(chance.choice((1, 3, 5))):
+            self._look(self.clients[at], place)
+            if chance.random() < 0.8:
+                self._await_answers(self.clients[at])
+            self._change(self.clients[place])
+            self._await_answers(self.clients[place])
+            self._pass(chance.choice((0.0, 0.0, 6 * self.network.weather.delay_s, 0.04)))
+            self._change(self.clients[place])
+
+    def _change(self, mount: Mount) -> None:
+        files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
+        if files and self.chance.random() < 0.7:
+            mount.chmod(self.chance.choice(files))
+        else:
+            mount.burst(mount.folder.work, 1)
+
+    def _look(self, reader: Mount, place: int) -> None:
+        """Have a client read what a holder has acknowledged last."""
+        index = self.clients[place].address.index
+        done = [asked for asked in self.oracles.asked.values() if asked.client == index and asked.acknowledged < inf]
+        if done:
+            call = done[-1].call
+            reader.look_at([obj for obj, _ in call.objects if obj != TOPOLOGY and obj not in call.fresh])
 
     def _disturb(self, place: int, work: TreeWork) -> None:
         """Somebody works in a holder's directory, often just when that is in trouble."""
@@ -166,9 +222,12 @@ class DelegationsWorld(FilesWorld):
             for server in self.servers:
                 ends = (server.address, holder.address) if is_deaf else (holder.address, server.address)
                 self.network.block(*ends, chance.choice((1.0, 3.0)))
-        visitor = chance.choice([*self.clients[:place], *self.clients[place + 1 :], self.clients[-1]])
+        writers = self.clients[: self._writers]
+        visitor = chance.choice([*writers[:place], *writers[place + 1 :], writers[-1]])
         if isinstance(visitor, Abuser):
             visitor.abuse(holder)
+        if chance.random() < 0.4:
+            self._look(self.reader, place)
         visitor.burst(self._work if chance.random() < 0.15 else work, chance.choice((1, 3)))
         if chance.random() < 0.6:
             self._await_answers(visitor)

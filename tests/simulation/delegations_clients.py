@@ -2,30 +2,36 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
 from qunfs.delegation.backlog import _FOLDED, Backlog
 from qunfs.delegation.conflicts import SETATTR
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
-from qunfs.delegation.tenure import UPDATES_BEFORE
+from qunfs.delegation.tenure import THROUGH_MAX, UPDATES_BEFORE
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import sattr3
-from qunfs.objects.ids import ROOT, type_of
+from qunfs.objects.ids import ROOT, is_directory, type_of
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import (
     LEASE_TYPE,
     OPEN,
     RETURN,
+    STEP,
     TAKE,
+    Stage,
     home_of_chains,
     new_lease,
     object_of,
     pass_for_all,
+    writes_back,
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
 from tests.simulation.delegations_oracles import GRACE_S, Asked
+from tests.simulation.delegations_readers import Sight
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.objects import unpack
@@ -37,6 +43,7 @@ if TYPE_CHECKING:
     from tests.simulation.delegations import DelegationsWorld
 
 TAG: Final = b"tag"
+_ABUSES: Final = {STEP: "late answers"}
 
 
 class HomeWork(TreeWork):
@@ -50,6 +57,15 @@ class HomeWork(TreeWork):
     def draw_chmod(self, file: int) -> Drawn:
         mode = self.chance.randrange(0o1000)
         return self._simple("setattr", (file, mode), lambda s: s.setattr(self.cred, file, sattr3(mode=mode)))
+
+    def draw_look(self, obj: int, names: Sequence[tuple[int, str]]) -> Drawn:
+        """Read an object, by its id or by one of its names."""
+        if names and self.chance.random() < 0.5:
+            where, name = self.chance.choice(names)
+            return self._simple("lookup", (where, name), lambda s: s.lookup(self.cred, where, name.encode()), "object")
+        if not is_directory(obj):
+            return self.getattr(obj)
+        return self.readdir(obj) if self.chance.random() < 0.7 else self.getattr_of_directory(obj)
 
     def _somewhere(self) -> int:
         return self.tree.top if self.chance.random() < 0.5 else super()._somewhere()
@@ -86,6 +102,7 @@ class Mount(Stalling):
         self._updates: dict[int, Asked] = {}
         self._earlier: dict[int, list[Asked]] = {}
         """By ticket, the gathered updates that the replicas must have before they answer."""
+        self._sights: dict[int, Sight] = {}
         self._sent: set[int] = set()
         self._held_back: set[int] = set()
         """Both: the tickets that were so at the end of some event."""
@@ -170,13 +187,22 @@ class Mount(Stalling):
             if self._is_ready():
                 self.submit(self.folder.work.draw_reading())
 
+    def look_at(self, objects: Sequence[int]) -> None:
+        """Read one of these objects."""
+        obj = self.chance.choice(objects)
+        names = sorted((where, name) for where, name, named in self.world.oracles.tree()[1] if named == obj)
+        if self._is_ready():
+            self.submit(self.folder.work.draw_look(obj, names))
+
     def forget_recalls(self) -> None:
         """Spare the run the pause before the next lease."""
         self.client.tenure._not_before = 0.0
 
     def _seem_busy(self, home: int) -> None:
-        """Spare the run most of the updates that come before a lease and before taking an object."""
+        """Spare the run most of the updates that come before a lease, a take, and queuing again."""
         self.client.tenure._updates = UPDATES_BEFORE
+        if self.chance.random() < 0.7:
+            self.client.tenure.written_through = THROUGH_MAX
         if self.chance.random() < 0.8:
             self.client._updates_of[home] = TAKE_AFTER - 1
 
@@ -199,6 +225,7 @@ class Mount(Stalling):
 
     def _begun(self, ticket: int, earlier: list[Asked]) -> int:
         self._earlier[ticket] = earlier
+        self._sights[ticket] = self.world.readers.begin(self.address.index)
         return ticket
 
     def _settle(self) -> None:
@@ -215,6 +242,7 @@ class Mount(Stalling):
             asked, earlier = self._updates.pop(ticket, None), self._earlier.pop(ticket)
             if ticket in self._sent:
                 oracles.check_sent(earlier)
+                self._check_sight(ticket, completion)
             else:
                 self.world.seen["updates gathered late"] += ticket in self._held_back
                 oracles.check_lease(index, self.client.tenure.lease, GRACE_S / self._rate)
@@ -227,12 +255,23 @@ class Mount(Stalling):
                 reply = parse_answer(completion.result)
                 is_onto_itself = asked.call.method == "dir.rename" and len(set(unpack(asked.call.argument)[4:6])) == 1
                 oracles.answered(asked, reply.ok and not is_onto_itself, may_gather)
+                if not asked.is_refused:
+                    self.world.journal.effective.add(self._running[ticket][0])
         super()._complete(completion)
+
+    def _check_sight(self, ticket: int, completion: Completion) -> None:
+        readers, sight = self.world.readers, self._sights.pop(ticket)
+        procedure, _, asked = self._running[ticket]
+        if not isinstance(asked, Call):
+            readers.check(sight, asked, completion.result)
+        if readers.may_have_missed(sight, [asked] if isinstance(asked, Call) else asked):
+            self.world.journal.excused.add(procedure)
 
 
 class Abuser(Mount):
     """Takes objects under leases that it never returns or never opened, and shows the leases of others.
 
+    Some of its leases write back.  It answers the readers of those late or never.
     In some runs it also forges passes, and so changes and takes objects without a recall.
     """
 
@@ -250,20 +289,33 @@ class Abuser(Mount):
         if lease and self.chance.random() < 0.3:
             self._send(*self.chance.choice(((RETURN, object_of(lease)), (TAKE, obj))), lease)
         else:
-            lease = new_lease(self.address.index, self.chance.randbytes(3), 1)
+            lease = new_lease(self.address.index, self.chance.randbytes(3), self.chance.choice((1, 2, 2)))
             self.world.meet([(object_of(lease), LEASE_TYPE)])
-            if self.chance.random() < 0.5:
+            if self.chance.random() < (0.8 if writes_back(lease) else 0.5):
                 self._send(OPEN, object_of(lease), lease)
             self._send(TAKE, obj, lease)
         self._settle()
 
-    def _send(self, method: str, obj: int, lease: bytes) -> None:
+    def _meet_reader(self, take: Call) -> None:
+        self.world.reader.look_at([take.home])
+        if self.chance.random() < 0.7:
+            self.world.clock.after(self.chance.choice((0.3, 1.0)), partial(self._answer_late, take.lease))
+
+    def _answer_late(self, lease: bytes) -> None:
+        """Tell a reader that the queue is empty, and queue again at once."""
+        oracles = self.world.oracles
+        if self.up and oracles.state(object_of(lease)) and (row := oracles.row_of(lease)).stage is Stage.ASKED:
+            for steps in (row.steps, row.steps + 1):
+                self._send(STEP, object_of(lease), lease, pack((row.serial, steps)))
+            self._settle()
+
+    def _send(self, method: str, obj: int, lease: bytes, argument: bytes = NO_ARGUMENT) -> None:
         kind = type_of(obj) if method == TAKE else LEASE_TYPE
         returned = b"".join(pass_for_all(new_lease(client, TAG, 0)) for client in (1, 2, 3, self.address.index))
         self.client._context.passes.returned = returned
-        call = Call(method, ((obj, kind),), NO_ARGUMENT, CRED, obj, lease=lease)
+        call = Call(method, ((obj, kind),), argument, CRED, obj, lease=lease)
         self._taint(call)
-        self.world.effects.told("hoarding" if self._is_own(lease) else "another's lease")
+        self.world.effects.told(_ABUSES.get(method, "hoarding") if self._is_own(lease) else "another's lease")
         self._abuses[FilesClient.ask_update(self, call)] = call
 
     def _is_own(self, lease: bytes) -> bool:
@@ -289,8 +341,10 @@ class Abuser(Mount):
         elif call is None:  # it was in one group with a forgery
             self._abandon(completion.ticket)
         elif self._is_own(call.lease):
-            if call.method == TAKE and completion.error is None:
-                self.world.effects.took_effect("hoarding")
+            if call.method != OPEN and completion.error is None:
+                self.world.effects.took_effect(_ABUSES.get(call.method, "hoarding"))
+            if call.method == TAKE and writes_back(call.lease):
+                self.world.clock.after(0.0, partial(self._meet_reader, call))
         elif completion.error is None:
             raise Violation(f"rights: {self.address} has run {call.method} under another client's lease")
         else:

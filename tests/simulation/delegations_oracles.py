@@ -4,7 +4,7 @@ Each update gets a number, which travels as the version of its method.  So it ca
 journal.  Its fate is read from the established records, and never from a client.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from math import inf
@@ -12,6 +12,7 @@ from typing import Final
 
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp
+from qunfs.protocol.model.lease import LeaseRow, LeaseState, Stage, is_lease_object, object_of, unpack_lease_row
 from qunfs.protocol.model.messages import Type
 from qunfs.protocol.model.operation import Call, Context, MethodClass, MethodFailed, Operation, Registry
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
@@ -27,7 +28,8 @@ from tests.simulation.watched import Change, HistoryChanged
 
 NUMBERS: Final = range(2, 1000)
 GRACE_S: Final = 2.0
-"""What a holder is promised, from a recall on, to send what it has gathered."""
+"""What a holder is promised, from a recall or from a reader's step on, to send what it has gathered."""
+_LEASE_ROW: Final = b"\x00s"
 
 
 @cache
@@ -41,6 +43,14 @@ def numbered_registry() -> Registry:
     return registry
 
 
+def answer_of(call: Call, states: Mapping[int, dict[bytes, bytes]], wall_ns: int) -> bytes:
+    """Return what the production method answers on these states, which are in the order of their ids."""
+    views = {obj: Overlay(NO_ROWS, b"", rows) for obj, rows in states.items()}
+    context = Context(tuple(views), unpack(call.argument), call.credentials, wall_ns)
+    answer = REGISTRY.find(call.method, 1).body(views, context)
+    return answer.answer if isinstance(answer, MethodFailed) else answer
+
+
 @dataclass(eq=False)
 class Asked:
     """An update that a procedure has asked for."""
@@ -50,7 +60,10 @@ class Asked:
     lease: bytes
     acknowledged: float = inf
     """The number of the last update that had been asked for when this one was acknowledged."""
-    has_effect: bool = False
+    version: LogicalTimestamp | None = None
+    """This is the first version of its objects that has its effect."""
+    was_late: bool = False
+    """It took effect when its holder's time was over."""
     is_refused: bool = False
     is_abandoned: bool = False
     is_overtaken: bool = False
@@ -61,6 +74,10 @@ class Asked:
     """The update that was folded into it, and shares its fate."""
     may_overtake: bool = False
     """It was folded while its file was open, so it may take effect before earlier updates of other objects."""
+
+    @property
+    def has_effect(self) -> bool:
+        return self.version is not None
 
     def __str__(self) -> str:
         return f"update {self.call.version} ({self.call.method}) of c{self.client}"
@@ -80,6 +97,8 @@ class DelegationOracles(TreeOracles):
         self.tainted: set[int] = set()
         """Objects that somebody has tried to change with forged passes."""
         self._recalled: dict[bytes, float] = {}
+        self._asked_since: dict[bytes, float] = {}
+        """These leases are at the stage at which a reader waits."""
         self._last_in: dict[int, Asked] = {}
         """By the number of a CREATE, the last update that was folded into it."""
 
@@ -131,18 +150,25 @@ class DelegationOracles(TreeOracles):
         objects = tuple(sorted(obj for obj, _ in call.objects))
         if self.tainted.intersection(objects) or any(asked.meets(call) for asked in self.owed(client)):
             return
-        views = {obj: Overlay(NO_ROWS, b"", self.state(obj)) for obj in objects}
-        truth = REGISTRY.find(call.method, 1).body(
-            views, Context(objects, unpack(call.argument), call.credentials, wall_ns)
-        )
         self.seen["answers from copies compared"] += 1
-        if answer != (truth.answer if isinstance(truth, MethodFailed) else truth):
+        if answer != answer_of(call, {obj: self.state(obj) for obj in objects}, wall_ns):
             raise Violation(f"stale: c{client} has answered {call.method} from an outdated copy")
 
     def check_lease(self, client: int, lease: bytes, seconds: float) -> None:
         """A holder relies on a lease, which lasts so long by its clock."""
-        if self._clock.now > self._recalled.get(lease, inf) + seconds:
-            raise Violation(f"stale: c{client} relies on a lease that was recalled long ago")
+        if self._clock.now > self._wanted_since(lease) + seconds:
+            raise Violation(f"stale: c{client} relies on a lease that was recalled or asked long ago")
+
+    def is_past_grace(self, lease: bytes) -> bool:
+        """Return whether others may go ahead of what is queued under a lease."""
+        return self._clock.now >= self._wanted_since(lease) + GRACE_S
+
+    def _wanted_since(self, lease: bytes) -> float:
+        return min(self._recalled.get(lease, inf), self._asked_since.get(lease, inf))
+
+    def row_of(self, lease: bytes) -> LeaseRow:
+        """Return the established row of a lease object that has been opened."""
+        return unpack_lease_row(self.state(object_of(lease))[_LEASE_ROW])
 
     def check_told(self, client: int, lines: int, conflicts: int) -> None:
         """All is over, and a client has logged so many refusals and conflicts."""
@@ -161,19 +187,32 @@ class DelegationOracles(TreeOracles):
 
     def _establish(self, record: Candidate) -> None:
         super()._establish(record)
+        for obj in filter(is_lease_object, record.objects):
+            self._follow_lease(obj)
         operation = self.operations.get(record.src)
         if operation is None:
             return
-        if operation.method == "lease.recall":
-            lease = operation.home.to_bytes(8, "big") + unpack(operation.argument).to_bytes(8, "big")
-            self._recalled[lease] = self._clock.now
         for member in _effective(operation, self._answers[record.src]):
             if member.version in self.asked:
-                self._took_effect(self._last_in.get(member.version, self.asked[member.version]))
+                self._took_effect(self._last_in.get(member.version, self.asked[member.version]), record.src)
 
-    def _took_effect(self, asked: Asked) -> None:
+    def _follow_lease(self, obj: int) -> None:
+        packed = self.state(obj).get(_LEASE_ROW)
+        if packed is None:
+            return
+        row = unpack_lease_row(packed)
+        lease = obj.to_bytes(8, "big") + row.serial.to_bytes(8, "big")
+        if row.state == LeaseState.RECALLED:
+            self._recalled.setdefault(lease, self._clock.now)
+        if row.stage is Stage.ASKED:
+            self._asked_since.setdefault(lease, self._clock.now)
+        elif row.state == LeaseState.OPEN:
+            self._asked_since.pop(lease, None)
+            self.seen["returns to queuing"] += row.steps > 0 and row.stage is Stage.QUEUING
+
+    def _took_effect(self, asked: Asked, version: LogicalTimestamp) -> None:
         if asked.takes_in is not None:
-            self._took_effect(asked.takes_in)
+            self._took_effect(asked.takes_in, version)
         if asked.has_effect or asked.is_refused:
             raise Violation(f"exactly once: {asked} takes effect again, or after its refusal")
         for number, later in self.asked.items():
@@ -182,7 +221,7 @@ class DelegationOracles(TreeOracles):
                 was_queued_behind = not asked.is_abandoned and asked.meets(later.call)
                 if (number > asked.acknowledged or was_queued_behind) and not asked.is_forgotten:
                     raise Violation(f"order: {later} has taken effect before {asked}")
-        asked.has_effect = True
+        asked.version, asked.was_late = version, self.is_past_grace(asked.lease)
         for owed in self.owed():
             if owed.client != asked.client and owed.meets(asked.call) and not (owed.is_overtaken or owed.is_forgotten):
                 self._overtaken(owed, asked)
@@ -190,7 +229,7 @@ class DelegationOracles(TreeOracles):
     def _overtaken(self, owed: Asked, by: Asked) -> None:
         if self.tainted:
             return
-        if self._clock.now < self._recalled.get(owed.lease, inf) + GRACE_S:
+        if not self.is_past_grace(owed.lease):
             raise Violation(f"order: {by} has not waited for {owed}, which was acknowledged")
         for asked in self.owed(owed.client):
             self.seen["updates overtaken"] += 1

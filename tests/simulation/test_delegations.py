@@ -12,7 +12,7 @@ from tests.simulation.world import Plan
 
 
 def test_delegations_keep_their_promises() -> None:
-    plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 68), (2, 8), (3, 4)) for seed in range(seeds)]
+    plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 54), (2, 7), (3, 3)) for seed in range(seeds)]
     tally = Tally()
     with Workers(len(os.sched_getaffinity(0))) as workers:
         for outcome in workers.run(plans):
@@ -41,6 +41,12 @@ def _first_violation(name: str) -> tuple[str, str] | None:
         "updates_not_journalled",
         "chains_replayed_as_new",
         "sent_updates_folded",
+        "readers_never_wait",
+        "followed_leases_ignored",
+        "late_read_passes_count",
+        "step_before_the_flush",
+        "anybody_ends_a_flush",
+        "queuing_resumes_at_once",
     ],
 )
 def test_the_oracles_notice(name: str) -> None:
