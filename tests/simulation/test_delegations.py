@@ -12,7 +12,7 @@ from tests.simulation.world import Plan
 
 
 def test_delegations_keep_their_promises() -> None:
-    plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 54), (2, 7), (3, 3)) for seed in range(seeds)]
+    plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 68), (2, 8), (3, 4)) for seed in range(seeds)]
     tally = Tally()
     with Workers(len(os.sched_getaffinity(0))) as workers:
         for outcome in workers.run(plans):
