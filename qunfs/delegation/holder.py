@@ -335,10 +335,10 @@ class Holder(StandIn):
         if due is not None and due <= self._now:
             self._send_chain()
         if not self._stepping and self.tenure.wants_step(not self.backlog.entries):
-            self._stepping = self._submit(self.tenure.step(), self._now)
+            self._stepping = self._submit(self.tenure.step(), self._now, at_once=True)
             self._own[self._stepping] = self._stepped
         if self.tenure.owed and not self._returning and self._may_give_back():
-            self._returning = self._submit(self.tenure.give_back(), self._now)
+            self._returning = self._submit(self.tenure.give_back(), self._now, at_once=True)
             self._own[self._returning] = self._given_back
 
     def _stepped(self, _completion: Completion) -> None:
@@ -357,7 +357,7 @@ class Holder(StandIn):
             self._release(self.sender.obstacle)
             return
         self.counters["chains"] += 1
-        ticket = self._submit(update(self._context, self._while_fresh(chain)), self._now)
+        ticket = self._submit(update(self._context, self._while_fresh(chain)), self._now, at_once=True)
         self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
 
     def _while_fresh(self, chain: Call) -> Call:

@@ -43,6 +43,8 @@ PAUSE_MAX_S: Final = 640.0
 THROUGH_FIRST: Final = 16
 THROUGH_MAX: Final = 512
 """So many updates are written through for a reader, and twice as many each time that one asks again at once."""
+AT_ONCE_S: Final = 0.5
+"""A far reader needs several round trips to ask again.  One that looks every second does not ask at once."""
 _LEASE_NS: Final = int(LEASE_S * 1e9)
 
 
@@ -148,7 +150,7 @@ class Tenure:
         self._row, now = row, self._context.now()
         if row.stage is Stage.ASKED:
             self._context.counters["flushes for readers"] += 1
-            is_at_once = now < self.queues_from + CHECK_S + 2 * self.opening_s
+            is_at_once = now < self.queues_from + AT_ONCE_S + 2 * self.opening_s
             self._through = min(THROUGH_MAX, 2 * self._through) if is_at_once else THROUGH_FIRST
             self.written_through = 0
         self.queues_from = now + 1.1 * THROUGH_S if row.stage is Stage.QUEUING else inf

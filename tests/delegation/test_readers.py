@@ -11,9 +11,11 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.protocol.model.lease import CHECK, OPEN, RECALL, STEP, LeaseRow, new_lease, unpack_lease_row
+from qunfs.protocol.model.lease import CHECK, OPEN, RECALL, STEP, LeaseRow, new_lease, object_of, unpack_lease_row
 from qunfs.protocol.model.lease import Stage as LeaseStage
+from qunfs.protocol.model.operation import TYPE_KEY
 from qunfs.protocol.model.packing import pack
+from tests.delegation import stage as staging
 from tests.delegation.calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, remove, stat, take, touch
 from tests.delegation.stage import USERS, Actor, Stage
 
@@ -49,7 +51,8 @@ def work_until_queued(holder: Actor) -> int:
 class Worker:
     """This has the holder give FILE ever later mtimes, each as soon as the last is acknowledged."""
 
-    def __init__(self, holder: Actor) -> None:
+    def __init__(self, holder: Actor, every_s: float = 0.004) -> None:
+        self._every_s = every_s
         self._holder, self._ticket, self.acknowledged, self._asked = holder, 0, 0, 0
         self._go_on()
 
@@ -59,7 +62,7 @@ class Worker:
             self._ticket = self._holder.begin(touch(FILE, self._asked))
             if self._ticket in self._holder.completions:
                 self.acknowledged = self._asked
-        self._holder.harness.clock.after(0.004, self._go_on)
+        self._holder.harness.clock.after(self._every_s, self._go_on)
 
 
 def sees_all(reader: Actor, worker: Worker) -> bool:
@@ -239,6 +242,68 @@ def test_patience_with_a_slow_holder_ends(stage: Stage, reader: Actor) -> None:
         assert reader.reply(ticket).ok
         stage.wait(0.11)
     assert stage.now - began < 30
+
+
+def test_a_far_reader_does_not_cost_the_holder_its_lease(stage: Stage, holder: Actor, reader: Actor) -> None:
+    reader.request_s = reader.reply_s = 0.075
+    worker, end, reads = Worker(holder, 0.02), stage.now + 40, 0
+    while stage.now < end:
+        assert sees_all(reader, worker)
+        reads += 1
+    assert not reader.counters["recalls"]
+    assert reader.counters["flushes awaited"] < reads / 4
+
+
+def test_a_reader_that_looks_every_second_leaves_most_updates_queued(
+    stage: Stage, holder: Actor, reader: Actor
+) -> None:
+    worker, gathered = Worker(holder), holder.counters["updates gathered"]
+    for second in range(1, 11):
+        began = stage.now
+        assert sees_all(reader, worker), second
+        stage.wait(began + 1 - stage.now)
+    assert holder.counters["updates gathered"] - gathered > 0.75 * worker.acknowledged
+
+
+def test_many_queries_share_one_flush(holder: Actor, reader: Actor) -> None:
+    reader.request_s = reader.reply_s = 0.02
+    assert holder.knows(chmod(FILE, 0o600))
+    tickets = [reader.begin(stat(FILE)) for _ in range(64)]
+    assert {reader.reply(ticket).attributes(FILE).mode for ticket in tickets} == {0o600}
+    assert reader.counters["updates"] == 1
+
+
+def test_a_holder_whose_users_wait_for_a_dead_mount_still_flushes(stage: Stage, holder: Actor, reader: Actor) -> None:
+    dead = Actor(stage, 2, Mode.ASYNC)
+    dead.get_busy()
+    assert dead.do(create(ROOT, b"dead")).ok
+    dead.flush()
+    dead.is_stopped = True
+    holder.client._buffers = 4 * stage.quorums.n
+    waiting = [holder.begin(stat(NEW)) for _ in range(6)]
+    assert holder.knows(chmod(FILE, 0o600))
+    assert reader.mode_of(FILE) == 0o600
+    assert not reader.counters["recalls"]
+    assert all(holder.reply(ticket).ok for ticket in waiting)
+
+
+def test_a_lease_that_is_recalled_at_through_is_looked_at_once(stage: Stage, holder: Actor, reader: Actor) -> None:
+    assert reader.do(stat(FILE)).ok
+    holder.is_stopped = True
+    assert stage.other.do(chmod(DIR, 0o777)).ok
+    assert reader.do(stat(FILE)).ok
+    stage.wait(10)
+    queries = reader.counters["queries"]
+    assert reader.do(stat(FILE)).ok
+    assert reader.counters["queries"] == queries + 1
+
+
+def test_an_old_lease_object_of_another_type_stops_no_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    lease, real = new_lease(3, b"old", 2), staging.genesis_rows
+    monkeypatch.setattr(staging, "genesis_rows", lambda *a: {**real(*a), object_of(lease): {TYPE_KEY: b"other"}})
+    stage = Stage()
+    assert Actor(stage, 3).do(take(ROOT, lease)).ok
+    assert Actor(stage, 1).do(stat(ROOT)).ok
 
 
 def test_a_scan_asks_once(stage: Stage, holder: Actor, reader: Actor) -> None:

@@ -7,12 +7,14 @@ from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
 from qunfs.protocol.client.passes import Moment, View
 from qunfs.protocol.client.recall import ASK_EVERY_S, WAIT_S, Recalls
 from qunfs.protocol.client.update import update
+from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (
     CHECK,
     LEASE_TYPE,
     RECALL,
     STEP,
     LeaseRow,
+    LeaseState,
     Stage,
     holder_of,
     object_of,
@@ -36,11 +38,14 @@ class Flush:
         """Look at the lease, and wait for its holder unless that writes through."""
         context, lease, passes = self._context, self._lease, self._context.passes
         began, holder = context.now(), holder_of(lease)
-        first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
+        try:
+            first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
+        except WrongType:  # No lease was ever opened there.
+            passes.add_returned(lease)
+            return
         if self._is_pending(first, first):
             if passes.for_flushes.is_left(holder, began):
                 yield from self._ask(first)
-                passes.for_flushes.spend(holder, max(began, context.now() - WAIT_S), context.now())
             else:  # A correct holder then does without a lease for a while, and a hoarder meets the limit on recalls.
                 yield from Recalls(context, update, self._credentials).wait_for(lease)
         if passes.view is View.START:
@@ -51,10 +56,12 @@ class Flush:
         context.counters["flushes awaited"] += 1
         if first.stage is Stage.QUEUING:
             row = yield from self._call(STEP, pack((serial, first.steps)))
-        until = context.now() + WAIT_S
-        while self._is_pending(first, row) and context.now() < until:
+        asked, late_s = context.now(), 0.0
+        while self._is_pending(first, row) and context.now() < asked + WAIT_S:
+            late_s = context.now() - asked  # A far reader's own round trips are not the holder's fault.
             yield Pause(ASK_EVERY_S)
             row = yield from self._call(CHECK, NO_ARGUMENT)
+        context.passes.for_flushes.spend(holder_of(self._lease), context.now() - min(late_s, WAIT_S), context.now())
         if self._is_pending(first, row):  # No check renews a lease that is asked, so the recall needs no second wait.
             context.counters["recalls"] += 1
             row = yield from self._call(RECALL, pack(serial))
@@ -79,6 +86,8 @@ class Flush:
         row = unpack_lease_row(answer)
         if row.is_over(lease):
             context.passes.add_returned(lease)
+        elif row.stage is Stage.THROUGH and row.state == LeaseState.RECALLED:  # It takes no further step.
+            context.passes.reading.grant_for_good(lease)
         elif row.stage is Stage.THROUGH:
             context.passes.reading.grant(lease, row.steps, sent)
         return row

@@ -10,7 +10,7 @@ from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
-from qunfs.protocol.model.lease import leases_in
+from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.operation import Call, Code, Operation
 
 _QUICK_RETRIES: Final = 2
@@ -40,11 +40,13 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
     reading, items = context.passes.reading, [_item(context, call) for call in calls]
     count = reading.count
     yield from _fetch_all(context, items)
-    named = b"".join([item.leases for item in items])
-    for lease in _not_covered(context, named, began, count):
+    leases = _not_covered(context, b"".join([item.leases for item in items]), began, count)
+    for lease in leases:
+        yield Queue((-object_of(lease),))  # No object has this id.  The first query here earns a pass for all.
         if not reading.covers(lease, began, reading.count):
             yield from Flush(context, fetch, calls[0].credentials, lease).wait()
-    if named:
+        yield Leave()
+    if leases:
         again = [place for place, item in enumerate(items) if _not_covered(context, item.leases, began, count)]
         for place in again:
             items[place] = _item(context, calls[place])

@@ -300,7 +300,10 @@ class Client:
         self._next_ticket += 1
         return self._next_ticket - 1
 
-    def _submit(self, run: Running, now: float, call: Call | None = None, ticket: int = 0) -> int:
+    def _submit(
+        self, run: Running, now: float, call: Call | None = None, ticket: int = 0, at_once: bool = False
+    ) -> int:
+        """With ``at_once`` it may overdraw the buffers.  A holder does so for the few operations that others await."""
         self._now = now
         work = _Work(ticket or self._new_ticket(), run, now)
         work.call = call
@@ -308,7 +311,7 @@ class Client:
         self.counters["operations"] += 1
         if self._trust.returned:
             self._pardon()
-        if self._for_buffers or not self._has_buffers():
+        if not at_once and (self._for_buffers or not self._has_buffers()):
             self._for_buffers.append(work)
         else:
             self._begin(work)

@@ -8,6 +8,7 @@ from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import query
 from qunfs.protocol.client.flushes import Flush
 from qunfs.protocol.client.passes import Moment, Patience, ReadPasses
+from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.lease import Stage, object_of
 from qunfs.protocol.replica import admission, queries
 from tests.mutants.mutant import mutant
@@ -51,6 +52,14 @@ def read_only_clients_cannot_ask() -> None:
 def read_only_clients_update() -> None:
     """A read-only client may send any update."""
     returns(admission._serves_reading, True)
+
+
+@mutant(
+    "1: a flush needs no free buffer", WHERE, f"{TESTS}::test_a_holder_whose_users_wait_for_a_dead_mount_still_flushes"
+)
+def flushes_wait_for_buffers() -> None:
+    """Programs that wait for a dead mount keep their own from answering its readers."""
+    wrap(Client._submit, lambda real, *arguments, at_once=False: real(*arguments))
 
 
 @mutant("1: no queuing while disks are full", WHERE, f"{TESTS}::test_a_holder_writes_through_while_disks_are_full")
