@@ -81,7 +81,8 @@ def test_compiled_objects_take_no_weak_references() -> None:
     Nobody does so to exceptions, to Recent and to what is parked, which inherit from classes of Python; the others are
     classes of Python.
     """
-    assert set(_run(["-c", WEAKLY_REFERENCED]).split()) == {"Ground", "Mode", "Parked", "Parking", "Recent", "Squash"}
+    of_python = {"Ground", "Mode", "Parked", "Parking", "Recent", "Squash", "View"}
+    assert set(_run(["-c", WEAKLY_REFERENCED]).split()) == of_python
 
 
 def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

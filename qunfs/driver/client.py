@@ -36,18 +36,12 @@ class QuClient(Driver[Client]):
     _machine: type[Client] = Client
 
     def __init__(
-        self,
-        cluster: Cluster,
-        name: str | None,
-        registry: Registry,
-        objects_kept: int = OBJECTS_KEPT,
-        view: View = View.PRESENT,
+        self, cluster: Cluster, name: str | None, registry: Registry, objects_kept: int = OBJECTS_KEPT
     ) -> None:
         principal = cluster.client(name)
         identity = Identity(principal.index, os.urandom(SESSION_BYTES))
         uniform = random.SystemRandom().random
         client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
-        client.use_view(view)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
         self._fastest_s, self._fastest_until = 0.0, 0.0
@@ -90,6 +84,10 @@ class QuClient(Driver[Client]):
             return cast(bytes, await self._observed("update", [call]))
         answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
         return answer
+
+    def use_view(self, view: View) -> None:
+        """Choose what queries see of other clients' queues."""
+        self._client.use_view(view)
 
     def removed(self, obj: int) -> None:
         """An object is no more, so that its histories need not be kept."""
@@ -195,6 +193,7 @@ async def open_client(
 
     Raises LocalError for a name that the cluster does not have or keys that are missing.
     """
-    client = QuClient(cluster, name, registry, objects_kept, view)
+    client = QuClient(cluster, name, registry, objects_kept)
+    client.use_view(view)
     async with client.running():
         yield client

@@ -101,7 +101,7 @@ class Tree:
         assert found is not None
         views = self.state.views(order)
         packed = msgpack.packb(argument)
-        following = next_serial(self.serial, self.sequence % 2 == 0)
+        following = next_serial(self.serial, self.serial < 4)
         if found.kind is MethodClass.QUERY:
             execution = run_query(found, Operation(order, kinds, method, 1, packed, cred, lease=_lease(0)), views)
         else:
@@ -380,7 +380,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lease.open": _nothing,
     "lease.recall": lambda tree: tree.serial,
     "lease.return": _nothing,
-    "lease.step": lambda tree: (tree.serial, rng.randrange(3)),
+    "lease.step": lambda tree: (tree.serial, rng.choice([0, 0, 0, 1])),
     "lease.take": _nothing,
     "load.begin": _begin,
     "load.put": _pieces,

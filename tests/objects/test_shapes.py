@@ -137,7 +137,7 @@ def test_following_asks_for_an_id() -> None:
 
 def test_the_cases_are_of_all_kinds() -> None:
     ended = defaultdict(set)
-    for line in outcomes.outcomes(1, 30_000):
+    for line in outcomes.outcomes(1, 40_000):
         method, kind, code, *_ = line.split()
         ended[method, kind].add(code)
     for method in ARGUMENTS:
