@@ -3,6 +3,7 @@
 import logging
 import os
 import time
+from functools import cached_property
 from typing import Any, Final, cast
 
 import trio
@@ -26,7 +27,7 @@ class HoldingClient(QuClient):
 
     _machine = Holder
 
-    @property
+    @cached_property
     def holder(self) -> Holder:
         """The state machine."""
         return cast(Holder, self._client)

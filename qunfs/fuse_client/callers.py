@@ -265,12 +265,14 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
     """Declare what the kernel has checked for a handler.  ``needs`` takes the handler's arguments but the context."""
 
     def decorate(body: Callable[P, Answer[T]]) -> Callable[P, Answer[T]]:
+        unchecked: Callable[..., Answer[T]] = body
+
         @functools.wraps(body)
         def as_caller(*args: Any) -> Answer[T]:
             context = args[-1]
             if context.uid and isinstance(context, pyfuse3.RequestContext):
                 return cast(Callers, args[0].callers).run(body, args[:-1], context, needs)
-            return cast(Callable[..., Answer[T]], body)(*args)
+            return unchecked(*args)
 
         return cast(Callable[P, Answer[T]], as_caller)
 

@@ -100,6 +100,10 @@ class Dentries(KernelNames):
     def is_delegated(self, dentry: Dentry) -> bool:
         return bool(dentry.lease) and dentry.lease == self._files.write_back.lease()
 
+    def not_delegated(self, dentries: list[Dentry]) -> list[Dentry]:
+        lease = self._files.write_back.lease() if dentries else b""
+        return [each for each in dentries if each.lease != lease] if lease else dentries
+
     def looked_up(self, obj: int, thread: int, *, writes: bool) -> float | None:
         """Return when this open has asked for its name, if it has.  A guess is enough only if it does not write."""
         for dentry in self.of(obj)[-1:]:
@@ -373,11 +377,7 @@ class Paths:
         retry = self.retry_of(thread)
         horizon, believed = _horizon(thread, retry, self._now()), (self._now() if since is None else since) - BELIEF_S
         passed = self._dentries.above(objects, lambda each: (each.until if retry else each.used) > horizon)
-        return [
-            dentry
-            for dentry in passed
-            if (dentry.asked <= believed or dentry.object == own) and not self._dentries.is_delegated(dentry)
-        ]
+        return self._dentries.not_delegated([each for each in passed if each.asked <= believed or each.object == own])
 
     def doubts_to_open(self, thread: int, obj: int, looked_up: float | None = None) -> list[Dentry]:
         """Return the doubts of an open, which ends an attempt.  It has asked for its last name at ``looked_up``."""

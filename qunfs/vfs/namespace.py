@@ -163,7 +163,9 @@ class Namespace:
 
     def attributes_changed(self, obj: int, wcc: wcc_data, asked: float) -> None:
         """Note that an update has changed the attributes of an object, but no names."""
-        self.names_changed(obj, wcc, {}, asked)
+        self._names.changed(obj, wcc, {}, asked)
+        if wcc.after is None:
+            self._inodes.forget(obj)
         self._files.learn(wcc.after, asked)
 
     def renamed(self, source: Name, target: Name, swaps: bool, result: RENAME3res, asked: float) -> None:
