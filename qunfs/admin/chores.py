@@ -82,11 +82,11 @@ class Chores:
         await self._follow(server, Chore.REWRITE, on_told)
 
     async def _together(self, chore: Chore, doing: str) -> None:
-        """Have all replicas do a chore at once.
+        """Have all replicas do a chore.  Requests wait behind each, so only one more is at it than may lie.
 
         When only as many are busy as may lie, they get as long again as it has taken so far, plus the wait.
         """
-        busy, began = set(self._taking_part()), trio.current_time()
+        busy, at_it, began = set(self._taking_part()), list[int](), trio.current_time()
 
         def on_told(_: ReplicaStatus) -> None:
             self._show(f"{doing}: waiting for {named('replica', sorted(busy))}")
@@ -96,10 +96,14 @@ class Chores:
         async def one(server: int) -> None:
             await self._follow(server, chore, on_told)
             busy.remove(server)
+            at_it.remove(server)
 
         quorums = self._core.cluster.quorums
         async with trio.open_nursery() as nursery:
             for server in sorted(busy):
+                while quorums.exceeds_malevolent(mask_of(at_it)):  # noqa: ASYNC110 - their ends are polled too
+                    await trio.sleep(_ASK_EVERY_S)
+                at_it.append(server)
                 nursery.start_soon(one, server)
         self.left.update(dict.fromkeys(busy, _STILL_AT_IT))
 

@@ -76,6 +76,15 @@ def test_all_bury_and_rest_and_then_rewrite_one_at_a_time(dead, passes):
         assert other.begun[-1][1] >= one.begun[-1][1] + one.chore_s
 
 
+@pytest.mark.parametrize("chore", [Chore.BURY, Chore.REST])
+def test_only_one_more_than_may_lie_is_at_a_chore_at_a_time(chore):
+    replicas = [Replica() for _ in range(6)]
+    assert compacted(replicas) == {}
+    began = sorted(dict(replica.begun)[chore] for replica in replicas)
+    assert began[1] < began[0] + replicas[0].chore_s
+    assert all(later >= earlier + replicas[0].chore_s for earlier, later in zip(began, began[2:], strict=False))
+
+
 def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
     assert compacted([Replica(4 * WAIT_S)]) == {}
 
