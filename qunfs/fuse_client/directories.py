@@ -19,7 +19,7 @@ from qunfs.vfs.files import Files
 from qunfs.vfs.name_cache import Mark, NameCache
 
 SMALL_BYTES: Final = 4096
-"""A listing asks for only so much if it just looks for names, or follows a seekdir(3)."""
+"""A listing asks for only so much if it just looks for names, follows a seekdir(3), or would hold up other work."""
 
 
 @dataclass(eq=False, slots=True)
@@ -83,6 +83,7 @@ class Directories:
     def changed(self, obj: int) -> None:
         """Drop all pages of a directory that this mount has changed."""
         self.ahead.drop(obj)
+        self.pages.changed_at = self._files.inodes.now()
         for directory in self._open.get(obj, ()):
             directory.drop_page()
 
@@ -118,7 +119,8 @@ class Directories:
 
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
         asked, who, obj = self._files.inodes.now(), directory.credentials, directory.object
-        names = await self._service.page(who, obj, cookie, PAGE_BYTES if cookie in (0, directory.end) else SMALL_BYTES)
+        is_small = cookie and (cookie != directory.end or self.pages.is_shared)
+        names = await self._service.page(who, obj, cookie, SMALL_BYTES if is_small else PAGE_BYTES)
         check(names.status)
         self.ahead.listed(who, names, walks=False)
         directory.fetched = len(names.entries) + (directory.fetched if cookie else 0)

@@ -67,6 +67,8 @@ ANSWER_ENTRIES: Final = 2048
 """The largest answer has so many bytes and names.  The attributes of many more expire before all have come."""
 BATCH_ENTRIES: Final = 255
 """So many entries fill a message together with their directory."""
+SHARED_ENTRIES: Final = 32
+"""A batch has only so many while other work would wait behind it."""
 IN_A_ROW_S: Final = 0.25
 """Misses that are further apart would outlast the attributes that were fetched for them."""
 
@@ -108,6 +110,13 @@ class Pages:
         self._service, self._files, self._now = service, files, files.inodes.now
         self.removed_at = -math.inf
         """This is when a program was last seen to remove one entry after the other."""
+        self.changed_at = -math.inf
+        """This is when the mount last changed a name."""
+
+    @property
+    def is_shared(self) -> bool:
+        """Return whether other work goes on.  Far, it waits for the distance rather than for a page."""
+        return self._now() - self.changed_at < LATELY_S and not self.is_far
 
     @property
     def is_far(self) -> bool:
@@ -447,6 +456,7 @@ class Ahead:
                 self._list(obj, directory)
             return False
         if batch and directory.misses >= MISSES_LARGE:
+            batch = batch[:SHARED_ENTRIES] if self._pages.is_shared else batch
             directory.misses -= len(batch) // ENTRIES_FOR_MISS  # so batches that save less than they cost get rare
             return await self._scan(obj, directory, names._replace(entries=tuple(batch)))
         if not names.eof or count > ANSWER_ENTRIES or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):

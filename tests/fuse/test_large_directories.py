@@ -19,7 +19,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.vfs.folder import ContentStore
 from qunfs.vfs.open_file import SUPERUSER
 from tests.fuse.namespace import new_core
-from tests.fuse.test_ahead import NEAR_S, NUMBERS, OWNER, STAT, Site
+from tests.fuse.test_ahead import FAR_S, NEAR_S, NUMBERS, OWNER, STAT, Site
 
 NAMES = 5000
 BATCHES = math.ceil(NAMES / prefetch.BATCH_ENTRIES)
@@ -30,11 +30,13 @@ START = prefetch.MISSES_LARGE + 2
 class Counting:
     """This core takes its time, and counts messages."""
 
+    round_trip_s = NEAR_S
+
     def __init__(self, core):
         self._core, self.round_trips, self.calls, self.updatable = core, 0, [], set()
 
     def fastest_query_s(self):
-        return NEAR_S
+        return self.round_trip_s
 
     def can_update(self, obj):
         return obj in self.updatable
@@ -44,7 +46,7 @@ class Counting:
         self.updatable.update(call.objects[0][0] for call in calls if call.for_update)
         self.round_trips += math.ceil(len(calls) / DEFAULT_LIMITS.queries_per_message_max)
         answers = await self._core.query(*calls)
-        await trio.sleep(NEAR_S)
+        await trio.sleep(self.round_trip_s)
         return answers
 
     async def update(self, call):
@@ -210,3 +212,24 @@ async def test_batches_that_expire_unused_cost_no_more_than_the_misses(site, aut
     await site.list_long_ago()
     await site.stat_each(site.ordered("listed")[:100], pause_s=0.2)
     assert site.asked()["attr.getattr"] <= 100 * (1 + prefetch.ENTRIES_FOR_MISS)
+
+
+@pytest.mark.parametrize(
+    ("round_trip_s", "ago_s", "is_small"), [(NEAR_S, 0, True), (NEAR_S, 2, False), (FAR_S, 0, False)]
+)
+async def test_nearby_pages_and_batches_are_small_beside_changes(site, autojump_clock, round_trip_s, ago_s, is_small):
+    async def change(name):
+        await site.mount.mknod(work, name, stat.S_IFREG, 0, site.user)
+        await trio.sleep(ago_s)
+        site.core.calls.clear()
+
+    await site.fill(1000)
+    work = (await site.other.mkdir(SUPERUSER, ROOT, b"work", sattr3(mode=0o777))).obj
+    site.core.round_trip_s = round_trip_s
+    await change(b"a")
+    await site.list_long_ago()
+    assert site.asked()["dir.readdir"] > 20 if is_small else site.asked()["dir.readdir"] == 4
+    await change(b"b")
+    await site.stat_each(site.ordered("by inode")[:300])
+    largest = max(len(calls) for _, calls in site.core.calls)
+    assert largest == 1 + (prefetch.SHARED_ENTRIES if is_small else prefetch.BATCH_ENTRIES)
