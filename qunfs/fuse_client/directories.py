@@ -9,6 +9,8 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
+import trio
+
 from qunfs.fuse_client.prefetch import ANSWER_ENTRIES, Ahead, Page, Pages, Removals, named, shows_ids
 from qunfs.fuse_client.prefetch import PAGE_BYTES as PAGE_BYTES
 from qunfs.nfs.service import MetadataService
@@ -20,6 +22,8 @@ from qunfs.vfs.name_cache import Mark, NameCache
 
 SMALL_BYTES: Final = 4096
 """A listing asks for only so much if it just looks for names, follows a seekdir(3), or would hold up other work."""
+PAUSE_S: Final = 0.002
+"""Between such pages it leaves the processors to that work for about as long as one takes."""
 
 
 @dataclass(eq=False, slots=True)
@@ -118,8 +122,10 @@ class Directories:
             self._names.listed(obj, mark)
 
     async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
+        if gives_way := cookie and self.pages.is_shared:
+            await trio.sleep(PAUSE_S)
         asked, who, obj = self._files.inodes.now(), directory.credentials, directory.object
-        is_small = cookie and (cookie != directory.end or self.pages.is_shared)
+        is_small = gives_way or cookie not in (0, directory.end)
         names = await self._service.page(who, obj, cookie, SMALL_BYTES if is_small else PAGE_BYTES)
         check(names.status)
         self.ahead.listed(who, names, walks=False)

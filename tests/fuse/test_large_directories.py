@@ -227,8 +227,10 @@ async def test_nearby_pages_and_batches_are_small_beside_changes(site, autojump_
     work = (await site.other.mkdir(SUPERUSER, ROOT, b"work", sattr3(mode=0o777))).obj
     site.core.round_trip_s = round_trip_s
     await change(b"a")
-    await site.list_long_ago()
+    waits = await site.waits(site.list(site.top))
     assert site.asked()["dir.readdir"] > 20 if is_small else site.asked()["dir.readdir"] == 4
+    assert (waits > len(site.core.calls)) == is_small, "it pauses between small pages"
+    await trio.sleep(2)
     await change(b"b")
     await site.stat_each(site.ordered("by inode")[:300])
     largest = max(len(calls) for _, calls in site.core.calls)
