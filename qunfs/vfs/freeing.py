@@ -7,10 +7,11 @@ that room, or finds none, waits for the thread.
 import errno
 import logging
 import os
+import resource
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, ParamSpec, TypeVar
 
 import trio
@@ -31,7 +32,8 @@ class Freeing:
 
     def __init__(self) -> None:
         self._thread: ThreadPoolExecutor | None = None
-        self._last: deque[Future[None]] = deque(maxlen=BEHIND_MAX)
+        descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._last: deque[Future[None]] = deque(maxlen=min(BEHIND_MAX, descriptors // 8))
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -53,10 +55,13 @@ class Freeing:
 
     async def now(self, job: Callable[..., None], fd: int, *arguments: object) -> None:
         """Wait for a job on contents that stay, such as a truncation.  Their descriptor may be closed meanwhile."""
-        if self._thread is None:
+        copy = None
+        if self._thread is not None:
+            with suppress(OSError):  # Without a free descriptor the job runs in the request loop.
+                copy = os.dup(fd)
+        if copy is None:
             job(fd, *arguments)
             return
-        copy = os.dup(fd)
         try:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(job, copy, *arguments)

@@ -393,11 +393,13 @@ class LocalContents(Contents):
 @contextmanager
 def _cutting(file: OpenFile) -> Iterator[None]:
     """Keep the replicas' answer from cutting the contents in the request loop, unless an earlier cut is in doubt."""
-    file.local.cutting = not file.local.cut
+    file.local.cutting, file.local.is_cut_due = not file.local.cut, False
     try:
         yield
     finally:
         file.local.cutting = False
+        if file.local.is_cut_due:  # The request may have been given up before it has cut them.
+            file.catch_up()
 
 
 def _allocate(fd: int, mode: int, offset: int, length: int) -> None:

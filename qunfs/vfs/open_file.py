@@ -50,6 +50,8 @@ class LocalState:
     """This says whether the contents file is marked as being truncated (see folder.py)."""
     cutting: bool = False
     """This says whether a request waits for the only truncation that is under way, and will cut the contents itself."""
+    is_cut_due: bool = False
+    """This says whether the replicas have shown that truncation meanwhile."""
     mending: bool = False
     """This says whether changes are being told that an earlier mount had not committed."""
     mended_from: int | None = None
@@ -335,12 +337,10 @@ class OpenFile:
     def catch_up(self) -> None:
         """Cut off what a truncation has cut whose answer nobody waited for."""
         fd = self.local.fd
-        if (
-            self.local.cut
-            and fd is not None
-            and not (self.dirty or self.local.cutting)
-            and end_of(fd) > self.known.size
-        ):
+        if self.local.cut and fd is not None and not self.dirty and end_of(fd) > self.known.size:
+            if self.local.cutting:
+                self.local.is_cut_due = True
+                return
             with suppress(OSError):  # as long as the disk is read-only
                 shorten(fd, self.object, self.known.size, self.known.ctime)
 

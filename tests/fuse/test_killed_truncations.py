@@ -4,13 +4,16 @@ import contextlib
 import errno
 import os
 import random
+import resource
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from types import SimpleNamespace
 
 import pyfuse3
 import pytest
+import trio
 
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
@@ -275,3 +278,67 @@ async def test_truncation_to_nothing_needs_no_look_at_what_a_crash_left(machine)
     await machine.truncate(obj, 0)
     assert await machine.seen(obj) == (0, b"")
     assert not machine.cut()
+
+
+@pytest.mark.parametrize("then", ["read", "append"])
+async def test_a_stat_has_shown_the_cut_before_its_program_is_killed(machine, then):
+    obj = await machine.make()
+    fh = (await machine.handlers.open(obj, os.O_RDWR | os.O_APPEND, USER)).fh
+
+    async def answer_is_late(*arguments, **more):
+        await MetadataService.setattr(machine.service, *arguments, **more)
+        assert (await machine.handlers.getattr(obj, USER)).st_size == 4  # This is another program's stat.
+        raise OperationGivenUp
+
+    machine.service.setattr = answer_is_late
+    with pytest.raises(pyfuse3.FUSEError):
+        await machine.truncate(obj, 4)
+    del machine.service.setattr
+    if then == "read":
+        assert await machine.handlers.read(fh, 0, 100) == OLD[:4]
+    else:
+        await machine.handlers.write(fh, 4, b"x")
+        await machine.handlers.release(fh)
+        assert await machine.seen(obj) == (5, OLD[:4] + b"x")
+
+
+@pytest.fixture
+def few_descriptors():
+    old = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, old[1]))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, old)
+
+
+async def test_an_open_file_is_truncated_without_a_free_descriptor(few_descriptors, machine):
+    obj = await machine.make()
+    fh, taken = await machine.open(obj), []
+    await trio.to_thread.run_sync(int)
+    with machine.store.freeing.running():
+        try:
+            with contextlib.suppress(OSError):
+                while True:
+                    taken.append(os.open("/dev/null", os.O_RDONLY))
+            await machine.truncate(obj, 0, fh)
+        finally:
+            for fd in taken:
+                os.close(fd)
+    await machine.handlers.release(fh)
+    assert await machine.seen(obj) == (0, b"")
+
+
+async def test_scratch_files_while_the_thread_frees_a_large_one(few_descriptors, machine, monkeypatch):
+    goes, result = threading.Event(), Future.result
+    monkeypatch.setattr(Future, "result", lambda future: goes.set() or result(future))
+    with machine.store.freeing.running():
+        machine.store.freeing.later(goes.wait)
+        try:
+            for _ in range(600):
+                made, entry = await machine.handlers.create(ROOT, b"t", 0o600, os.O_RDWR, USER)
+                await machine.handlers.write(made.fh, 0, b"x")
+                await machine.handlers.unlink(ROOT, b"t", USER)
+                await machine.handlers.release(made.fh)
+                machine.handlers._files.forgotten(entry.st_ino)
+        finally:
+            goes.set()
+    assert await machine.seen(await machine.make()) == (len(OLD), OLD)
