@@ -5,7 +5,7 @@ round trip brings their attributes and the directory's, whose ctime tells whethe
 """
 
 import math
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -230,9 +230,13 @@ class _Directory:
     def find(self, name: bytes) -> entry3 | None:
         """Return the entry of a name, if it is at hand."""
         for key, order in zip(_ORDERS, self.orders, strict=True):
-            if len(order) < len(self.entries):
-                order += self.entries[len(order) :]
+            new = self.entries[len(order) :]
+            if len(new) > BATCH_ENTRIES:
+                order += new
                 order.sort(key=key)
+            else:  # A sort looks at all names, and a listing brings thousands of pages.
+                for entry in new:
+                    insort(order, entry, key=key)
         place = bisect_left(self.orders[0], name, key=_ORDERS[0])
         return next((entry for entry in self.orders[0][place : place + 1] if entry.name == name), None)
 
