@@ -210,7 +210,7 @@ class LmdbRows:
         try:
             cost = self._cost(rows, size)
             if cost > self._to_spare():
-                self._allocate(self._allocated_bytes + cost - self._to_spare())
+                self._allocate(self._allocated_bytes + cost + RESERVE_BYTES // 2 - self._room())
             return cost <= self._to_spare()
         except (lmdb.Error, OSError) as error:
             raise self.fail(error) from error
