@@ -131,7 +131,7 @@ class Tenure:
         return is_flushed if stage is Stage.ASKED else is_short
 
     def step(self) -> Running:
-        """Take that step.  If it cannot be taken, the lease ends."""
+        """Move the lease to its next stage.  If that fails, the lease ends."""
         lease, row = self.lease, self._row
         try:
             answer = yield from update(self._context, self._call(STEP, lease, pack((row.serial, row.steps))))

@@ -29,7 +29,7 @@ class View(Enum):
 
 
 class Moment(NamedTuple):
-    """A time by both clocks.  Only the wall clock runs during a suspend, and only the other is never set back."""
+    """A moment is read from both clocks: the monotonic one stops in a suspend, and the other can be set back."""
 
     now: float
     wall_ns: int
@@ -45,7 +45,7 @@ class _ReadPass(NamedTuple):
 
 
 class ReadPasses:
-    """By lease object, the lease under which nothing was queued at a certain time, or will be any more."""
+    """A read pass lets a query go by an answer that names a lease.  This class keeps one for each lease object."""
 
     def __init__(self) -> None:
         self._passes: dict[int, _ReadPass] = {}
@@ -82,7 +82,7 @@ class ReadPasses:
 
 
 class Patience:
-    """By client, how long its leases may still be waited for.  That grows again by a share of the time that passes."""
+    """This class keeps how long each client's leases may still be waited for.  That grows by a share of the time."""
 
     def __init__(self, share: float) -> None:
         self._share: Final = share

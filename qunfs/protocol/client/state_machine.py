@@ -303,7 +303,7 @@ class Client:
     def _submit(
         self, run: Running, now: float, call: Call | None = None, ticket: int = 0, at_once: bool = False
     ) -> int:
-        """With ``at_once`` it may overdraw the buffers.  A holder does so for the few operations that others await."""
+        """Begin an operation.  With ``at_once`` it overdraws the buffers, as a holder does for what others await."""
         self._now = now
         work = _Work(ticket or self._new_ticket(), run, now)
         work.call = call
