@@ -16,6 +16,7 @@ from qunfs.driver.wall_clock import WALL
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.evidence import Finding
@@ -67,6 +68,12 @@ class QuClient(Driver[Client]):
         if is_fastest and calls and self._answered_locally() == before:
             self._fastest_s, self._fastest_until = now - began, now + _FASTEST_KEPT_S
         return answers
+
+    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+        """Return the present answers, and the objects that need an ordinary query.  Raises like :meth:`query`."""
+        self._client.wall_ns = WALL.now()
+        present, doubtful = await self._finish(self._client.submit_recheck(kept, time.monotonic()))
+        return present, doubtful
 
     def fastest_query_s(self) -> float:
         """Of late, at the replicas; 0 before the first.  Slower ones show load rather than distance."""

@@ -20,7 +20,7 @@ from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
 from qunfs.protocol.model.errors import MalformedMessage
 
-GREETING: Final = b"qunfs 10"
+GREETING: Final = b"qunfs 11"
 """The first frame of the accepting side; the number is the version of everything that follows."""
 
 _LOCAL_GREETING: Final = GREETING + b" on this machine"

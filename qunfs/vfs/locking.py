@@ -18,8 +18,10 @@ from qunfs.locks.fence import Fence
 from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
 from qunfs.locks.ranges import Lock
 from qunfs.locks.surroundings import Moment
+from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
+from qunfs.protocol.client.recheck import KeptAnswer
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.vfs.errors import FAILURES, GONE, StatusError
 from qunfs.vfs.files import Files
@@ -76,6 +78,9 @@ class FileLocks:
     ) -> None:
         """``make_pages`` builds the file layer on the locker.  ``expire_names`` ends names that are under no lease."""
         self._files, self._expire_names = files, expire_names
+        self._recheck = getattr(service.core, "recheck", None)
+        self._kept: dict[int, KeptAnswer] = {}
+        """These are the attributes of the files that were open at the last refresh."""
         run, runtime = os.urandom(RUN_BYTES), TrioRuntime(seat.nursery)
         self.locker: Final = Locker(
             service.core, runtime, self, seat.client, seat.place, run, seat.label, self._has_removed
@@ -123,10 +128,14 @@ class FileLocks:
             self._files.kernel.invalidate(known)
         files = [file for file in self._files.all() if file.object != obj]
         others = {file.object: file for file in files if self._may_be_outdated(file)}
+        self._kept = kept = {
+            one: self._kept.get(one) or KeptAnswer(query_call(file.opener, "attr.getattr", one))
+            for one, file in others.items()
+        }
         try:
             async with trio.open_nursery() as nursery:
                 for batch in self.service.batches(others):
-                    nursery.start_soon(self._refresh_changed, [others[one] for one in batch])
+                    nursery.start_soon(self._refresh_changed, [others[one] for one in batch], [kept[o] for o in batch])
                 for file in files:
                     if file.object not in others and file.may_have_old_pages:
                         nursery.start_soon(self._refresh_other, file, False)
@@ -148,14 +157,19 @@ class FileLocks:
         is_open = file.handles > 0 and not file.removed
         return is_open and file.replicated is not None and not self._files.write_back.lease_on(file.object)
 
-    async def _refresh_changed(self, files: list[OpenFile]) -> None:
-        """Ask in one round trip which files have changed, and read only those anew.
+    async def _refresh_changed(self, files: list[OpenFile], kept: list[KeptAnswer]) -> None:
+        """Ask in one batch which files have changed, and read only those anew.
 
         This cannot wait until a file is used: a mapping goes by the kernel's pages and size, and asks for nothing.
         """
         present: dict[int, fattr3 | None] = {}
         with contextlib.suppress(QunfsError):  # Then each file counts as changed.
-            present = await self.service.attributes_of(files[0].opener, [file.object for file in files])
+            doubtful = {one.obj for one in kept}
+            if self._recheck is not None:
+                kept, doubtful = await self._recheck(kept)
+                self._kept |= {one.obj: one for one in kept}
+            present = {k.obj: parse_answer(k.value).attributes(k.obj) for k in kept if k.obj not in doubtful}
+            present |= await self.service.attributes_of(files[0].opener, doubtful)
         async with trio.open_nursery() as nursery:
             for file in files:
                 attributes = present.get(file.object)

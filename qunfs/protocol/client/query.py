@@ -24,12 +24,24 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
     """
     context.counters["queries"] += len(calls)
     items: list[Item] = yield from _current(context, calls, Moment(context.now(), context.wall_ns()))
+    _require_answers(items)
+    return [item.answer() for item in items]
+
+
+def ask_replicas(context: ClientContext, calls: list[Call]) -> Running:
+    """Return items with what the replicas have, without waiting for any holder."""
+    items = [_item(context, call) for call in calls]
+    yield from _fetch_all(context, items)
+    _require_answers(items)
+    return items
+
+
+def _require_answers(items: list[Item]) -> None:
     for item in items:
         code = Code.OK if item.result is None else item.result.code
         if code is not Code.OK and code is not Code.FAILED:
             text = f"replicas refused the query: {_why(code, item.operation)}"
             raise WrongType(text) if code is Code.WRONG_TYPE else OperationRefused(text)
-    return [item.answer() for item in items]
 
 
 def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
@@ -40,27 +52,27 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
     reading, items = context.passes.reading, [_item(context, call) for call in calls]
     count = reading.count
     yield from _fetch_all(context, items)
-    leases = _not_covered(context, b"".join([item.leases for item in items]), began, count)
+    leases = not_covered(context, b"".join([item.leases for item in items]), began, count)
     for lease in leases:
         yield Queue((-object_of(lease),))  # No object has this id.  The first query here earns a pass for all.
         if not reading.covers(lease, began, reading.count):
             yield from Flush(context, fetch, calls[0].credentials, lease).wait()
         yield Leave()
     if leases:
-        again = [place for place, item in enumerate(items) if _not_covered(context, item.leases, began, count)]
+        again = [place for place, item in enumerate(items) if not_covered(context, item.leases, began, count)]
         for place in again:
             items[place] = _item(context, calls[place])
         yield from _fetch_all(context, [items[place] for place in again])
     for item in items:
         if item.child is not None and (
-            item.followed is None or _not_covered(context, item.followed_leases, began, count)
+            item.followed is None or not_covered(context, item.followed_leases, began, count)
         ):
             children: list[Item] = yield from _current(context, [item.child], began)
             item.followed = children[0].result
     return items
 
 
-def _not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
+def not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
     """Return those of some leases for which an answer has no pass."""
     if not named or context.passes.view is View.REPLICAS:
         return []

@@ -17,7 +17,7 @@ from qunfs.protocol.client.query_rule import (
     newest_snapshot,
     unanimous_answer,
 )
-from qunfs.protocol.model.history import ObjectHistorySet
+from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import QueryItem, QueryReply, rows_digest
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
@@ -48,6 +48,7 @@ class Item:
         "put_off",
         "result",
         "seen",
+        "version",
     )
 
     def __init__(self, call: Call, method: Method, operation: Operation) -> None:
@@ -65,6 +66,8 @@ class Item:
         self.put_off = False
         """Whether replies were full before its turn came."""
         self.result: Agreed | None = None
+        self.version: LogicalTimestamp | None = None
+        """The version of the first object, if all replies have agreed on it."""
         self.leases = b""
         """Updates that are queued under these leases may be missing from the result."""
         self.child: Call | None = None
@@ -174,6 +177,8 @@ class QueryRound(Reading):
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
                 self.contradicted |= _contradicted(parts, judgement)
+            else:
+                item.version = parts[0][0][0].lt
             self._take(index, item, judgement, whole)
 
     def _judgement(self, index: int, item: Item, parts: Parts) -> Judgement:

@@ -16,6 +16,7 @@ from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
+from qunfs.protocol.client.recheck import KeptAnswer, recheck
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.server_lives import Renewals
@@ -139,6 +140,10 @@ class Client:
     def submit_query(self, calls: Sequence[Call], now: float) -> int:
         """Begin queries; the ticket of their completion, whose result is a list of Answer in the order of the calls."""
         return self._submit(fetch(self._context, list(calls)), now)
+
+    def submit_recheck(self, kept: Sequence[KeptAnswer], now: float) -> int:
+        """Begin a recheck; the ticket of its completion."""
+        return self._submit(recheck(self._context, kept), now)
 
     def submit_update(self, call: Call, now: float) -> int:
         """Begin an update; the ticket of its completion, whose result is the answer."""

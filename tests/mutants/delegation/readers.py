@@ -21,7 +21,7 @@ TESTS = "tests/delegation/test_readers.py"
 @mutant("1: a reader waits for the flush", WHERE, f"{TESTS}::test_a_reader_sees_what_was_acknowledged")
 def readers_never_wait() -> None:
     """Readers see what the replicas have."""
-    returns(query._not_covered, [])
+    returns(query.not_covered, [])
 
 
 @mutant("1: also for what comes along", WHERE, f"{TESTS}::test_attributes_that_come_with_a_name_are_current")

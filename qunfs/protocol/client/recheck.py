@@ -1,0 +1,87 @@
+"""A recheck repeats queries, and skips those whose object has kept its version (protocol.md, "Rechecks")."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.protocol.client.context import ClientContext, Running
+from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.passes import Moment
+from qunfs.protocol.client.query import ask_replicas, not_covered
+from qunfs.protocol.model.history import LogicalTimestamp
+from qunfs.protocol.model.messages import QueryItem, QueryReply
+from qunfs.protocol.model.operation import Call, Code
+
+
+class KeptAnswer:
+    """The caller keeps this for a query of one object that it repeats.  ``value`` is the answer at ``version``."""
+
+    def __init__(
+        self, call: Call, version: LogicalTimestamp | None = None, value: bytes = b"", leases: bytes = b""
+    ) -> None:
+        self.call: Final = call
+        self.obj: Final = call.objects[0][0]
+        self.version: Final = version
+        self.value: Final = value
+        self.leases: Final = leases
+
+
+def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
+    """Recheck objects that share a preferred quorum and fit into one message.
+
+    Return what is to be kept now, and the objects whose answers may lack what a holder has queued.
+    """
+    began, count = Moment(context.now(), context.wall_ns()), context.passes.reading.count
+    known = [one for one in kept if one.version is not None]
+    unchanged: set[int] = set()
+    if known:
+        phase = _Versions(context, known)
+        yield phase
+        unchanged = phase.unchanged
+    present = [one for one in kept if one.obj in unchanged]
+    items = yield from ask_replicas(context, [one.call for one in kept if one.obj not in unchanged])
+    present += [KeptAnswer(item.call, item.version, item.result.answer, item.leases) for item in items]
+    return present, {one.obj for one in present if not_covered(context, one.leases, began, count)}
+
+
+class _Versions(Reading):
+    """This phase asks for histories alone.  Replicas run no method, and send no history that the client holds."""
+
+    def __init__(self, context: ClientContext, known: list[KeptAnswer]) -> None:
+        most = context.limits.objects_per_operation_max
+        self._groups = [known[start : start + most] for start in range(0, len(known), most)]
+        self._quorums = context.quorums
+        self.unchanged: set[int] = set()
+        objects = tuple([tuple([one.obj for one in group]) for group in self._groups])
+        super().__init__("QUERY", context.trust.preference(known[0].obj).to_ask, context.cache, objects, False)
+
+    def items(self, claims: tuple[bytes, ...], chosen: bool) -> tuple[QueryItem, ...]:  # noqa: ARG002
+        items, place = [], 0
+        for ids in self.objects:
+            items.append(QueryItem(ids, claims[place : place + len(ids)], b"", b"", False))
+            place += len(ids)
+        return tuple(items)
+
+    def judge(self, final: bool) -> bool | None:  # noqa: ARG002 - a query decides what the first quorum leaves open
+        """An object is unchanged if a whole quorum has the same history, which ends in the known version."""
+        answered = 0
+        for matching in self.alike:
+            answered |= matching.servers
+        if not self._quorums.contains_quorum(answered):
+            return None
+        place = 0
+        for index, group in enumerate(self._groups):
+            agreeing: dict[tuple[int, bytes], int] = {}
+            for matching in self.alike:
+                reply = matching.reply
+                if not isinstance(reply, QueryReply) or reply.results[index].code is not Code.OK:
+                    continue
+                for _, servers, histories in self.shown(place, reply.results[index].histories, matching.servers):
+                    for at, history in enumerate(histories):
+                        if history.head.src == group[at].version:
+                            key = (group[at].obj, history.digest)
+                            agreeing[key] = agreeing.get(key, 0) | servers
+            for (obj, _digest), servers in agreeing.items():
+                if self._quorums.contains_quorum(servers):
+                    self.unchanged.add(obj)
+            place += len(group)
+        return True

@@ -1,0 +1,55 @@
+"""The rules of docs/internals/protocol.md, "Rechecks"."""
+
+from qunfs.delegation.holder import Mode
+from qunfs.nfs.calls import parse_answer
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.recheck import KeptAnswer
+from tests.delegation.calls import DIR, FILE, chmod, create, mkdir, remove, stat
+from tests.delegation.stage import Actor, Stage
+
+
+def outcome(actor: Actor, kept: KeptAnswer) -> tuple[list[KeptAnswer], set[int]]:
+    ticket = actor.client.submit_recheck([kept], actor.now())
+    actor.go_on()
+    return actor.end(ticket).result
+
+
+def recheck(actor: Actor, kept: KeptAnswer) -> KeptAnswer:
+    (present,), doubtful = outcome(actor, kept)
+    assert not doubtful
+    return present
+
+
+def with_a_kept_answer(stage: Stage) -> tuple[Actor, KeptAnswer]:
+    reader = Actor(stage, 3)
+    assert stage.other.do(mkdir(ROOT, b"dir", DIR)).ok
+    assert stage.other.do(create(DIR, b"file", FILE)).ok
+    return reader, recheck(reader, KeptAnswer(stat(FILE)))
+
+
+def test_an_answer_is_kept_until_its_object_changes(stage: Stage) -> None:
+    reader, kept = with_a_kept_answer(stage)
+    assert recheck(reader, kept) is kept
+    assert stage.other.do(chmod(FILE, 0o604)).ok
+    assert reader.mode_of(FILE) == 0o604  # The client now holds the new history, so replicas call it unchanged.
+    kept = recheck(reader, kept)
+    assert parse_answer(kept.value).attributes(FILE).mode == 0o604
+    assert recheck(reader, kept) is kept
+    assert stage.other.do(remove(DIR, b"file", FILE)).ok
+    assert not parse_answer(recheck(reader, kept).value).ok
+
+
+def test_one_replica_that_is_behind_does_not_keep_an_old_answer(stage: Stage) -> None:
+    reader, kept = with_a_kept_answer(stage)
+    carry, behind = stage.carry, FILE % 6
+    stage.carry = lambda server, *more: None if server == behind else carry(server, *more)
+    assert stage.other.do(chmod(FILE, 0o604)).ok
+    stage.carry = carry
+    assert parse_answer(recheck(reader, kept).value).attributes(FILE).mode == 0o604
+
+
+def test_an_answer_is_doubted_while_a_holder_may_have_queued_changes(stage: Stage) -> None:
+    holder, reader = stage.holder(Mode.ASYNC), Actor(stage, 3)
+    (kept,), _ = outcome(reader, KeptAnswer(stat(FILE)))
+    assert holder.knows(chmod(FILE, 0o604))
+    assert outcome(reader, kept)[1] == {FILE}
