@@ -6,6 +6,7 @@ from typing import Any
 import trio
 
 from qunfs.admin.asking import ANSWER_SECONDS_MAX
+from qunfs.admin.block_news import BlockNews
 from qunfs.admin.causes import cause_of
 from qunfs.admin.suspects import Suspect, hearsay
 from qunfs.admin.upkeep_health import jobs_on
@@ -15,7 +16,7 @@ from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Client, Cluster
 from qunfs.driver.registers import Registers, open_registers
 from qunfs.protocol.model.errors import OperationRefused
-from qunfs.upkeep import notices, presence, records, scrubbing
+from qunfs.upkeep import collecting, notices, presence, records, scrubbing
 from qunfs.upkeep.notices import Notice
 from qunfs.upkeep.schedule import Record
 
@@ -29,6 +30,9 @@ class BlockStatus:
         self._why: dict[int, str] = {}
         self.mounts: list[Notice] = []
         self.scrub: Notice | None = None
+        self.pinned: Notice | None = None
+        """The last gc has found that only snapshots hold so many bytes."""
+        self.news = BlockNews(loaded)
         self.upkeep: dict[str, Record] = {}
         self.unread = {one.name for one in loaded.clients if one.rights == "rw"}
         trio.run(self._ask)
@@ -38,6 +42,7 @@ class BlockStatus:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_servers)
             nursery.start_soon(self._read_registers)
+            nursery.start_soon(self.news.ask, self._client, ANSWER_SECONDS_MAX)
 
     async def _ask_servers(self) -> None:
         blocks = BlockClient(self.cluster, self._client)
@@ -59,6 +64,7 @@ class BlockStatus:
             with suppress(OperationRefused):
                 if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE):
                     self.scrub = {**scrub, "suspects": presence.suspects_in(scrub, self.cluster.n)}
+                self.pinned = await notices.read(registers, collecting.REGISTER, collecting.NOTICE) or None
                 for job in jobs_on(self.cluster):
                     if (record := await records.read(registers, job)) and record.at:
                         self.upkeep[job] = record
@@ -82,8 +88,20 @@ class BlockStatus:
             "clients": [{"client": c.name, "bytes": self.use(c), "quota": c.quota_bytes} for c in self.cluster.clients],
             "scrub": self.scrub,
             "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
+            "snapshots": self.snapshots(),
         }
         return {"contents": contents, "other_mounts": self.mounts, "other_mounts_complete": not self.unread}
+
+    def snapshots(self) -> dict[str, Any]:
+        """Return count, newest time and room of the snapshots.  What is not known is None."""
+        listings = self.news.listings()
+        return {
+            "count": None if listings is None else len(listings),
+            "newest": listings[-1].at_ns / 1e9 if listings else None,
+            "bytes": self.pinned["bytes"] if self.pinned else None,
+            "bytes_at": self.pinned["at"] if self.pinned else None,
+            "schedule": list(map(str, self.cluster.snapshots.schedule)),
+        }
 
     def servers(self) -> list[dict[str, Any]]:
         """Return a row for each block server."""
@@ -93,6 +111,7 @@ class BlockStatus:
             if usage := self._usages.get(server.index):
                 state = "running" if usage.free >= SEALED_BYTES_MAX else "full"
                 row |= {"state": state, "blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free}
+                row["losses"] = self.news.losses.get(server.index, 0)
             else:
                 reason = self._why.get(server.index)
                 row |= {"cause": cause_of(reason), "reason": reason}

@@ -18,7 +18,7 @@ from qunfs.driver.registers import open_registers
 from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
-from qunfs.upkeep import notices, records, scrubbing
+from qunfs.upkeep import collecting, notices, records, scrubbing
 from qunfs.upkeep.holders import Holders
 from qunfs.upkeep.inventory import Inventory
 from qunfs.upkeep.presence import suspects_to_tell
@@ -95,6 +95,13 @@ async def post_scrub(
             await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
         return
     warn("status will not know of this scrub: the replicas did not take its outcome")
+
+
+async def post_collected(loaded: Cluster, client: str, done: collecting.Collected) -> None:
+    """Leave the room that only snapshots hold where status finds it."""
+    with trio.move_on_after(_POST_S), suppress(QunfsError):
+        async with open_registers(loaded, client=client) as registers:
+            await notices.post(registers, collecting.REGISTER, client, {"bytes": done.pinned_bytes(loaded.b)})
 
 
 async def check_copies(core: QuClient, client: str, repair: bool, show: Callable[[str], None], report: Report) -> None:

@@ -12,6 +12,7 @@ import trio
 from qunfs import cluster
 from qunfs.admin import links, upkeep_health
 from qunfs.admin.asking import status_through
+from qunfs.admin.block_news import BlockNews
 from qunfs.admin.cluster_status import ClusterStatus
 from qunfs.admin.disks import are_too_full
 from qunfs.admin.older import forked, newest
@@ -29,6 +30,7 @@ from qunfs.host import mounts
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError, QunfsError
+from qunfs.snapshots.taking import HOW_TO_FREE
 from qunfs.upkeep import records
 from qunfs.upkeep.schedule import Record
 
@@ -75,12 +77,14 @@ class _Check:
         self._failure: str | None = None
         self._block_faults: dict[int, str] = {}
         self._upkeep: dict[str, Record] = {}
+        self._news = BlockNews(loaded)
 
     async def run(self) -> Verdict:
         async with trio.open_nursery() as nursery:
             if self._loaded.replicates_contents:
                 nursery.start_soon(self._try_blocks)
                 nursery.start_soon(self._read_upkeep)
+                nursery.start_soon(self._news.ask, self._client.name, self._seconds)
             status, liars = await self._try_replicas()
         problems = tuple(self._problems(status, liars))
         if failure := self._failure or self._what_cannot_be_written(status):
@@ -145,3 +149,6 @@ class _Check:
         yield from (f"server {server}: proven to lie" for server in sorted(liars))
         up_s = sorted([0] * len(status.silent()) + [one.count("uptime_s") for one in status.replicas.values()])
         yield from upkeep_health.complaints(self._loaded, self._upkeep, up_s[len(up_s) // 2])
+        yield from self._news.complaints(up_s[len(up_s) // 2])
+        if "disk full" in self._block_faults.values() and self._news.listings():
+            yield f"snapshots may hold the room of full disks: {HOW_TO_FREE}"

@@ -6,13 +6,15 @@ from typing import Final
 
 from qunfs.block_server.store import BlockStore, log
 from qunfs.blocks import messages
-from qunfs.blocks.messages import GET, MORE, PUT, Left, Request, Status, Verb
+from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, Left, Request, Status, Verb
+from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import share_of
 from qunfs.cluster.model import Client, Cluster, is_keeper
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Answer = tuple[Status, bytes]
-_FOR_ALL: Final = (Verb.USAGE, Verb.HAS)
+_FOR_ALL: Final = (Verb.USAGE, Verb.HAS, Verb.CONDITION, Verb.CATALOG)
+_KEEPING: Final = (Verb.PIN, Verb.ENTER, Verb.ENTER_COPY)
 
 
 def may_ask(client: Client, request: Request) -> bool:
@@ -22,16 +24,22 @@ def may_ask(client: Client, request: Request) -> bool:
     return request.kind == GET or request.detail in _FOR_ALL or is_keeper(client)
 
 
+def shown_head(client: Client, head: bytes) -> bytes:
+    """Return a head as a client may see it.  It opens all files, so others than root only get to count the heads."""
+    return head if client.may_act_for_root else name_of(b"hidden head" + head)
+
+
 class Answerer:
     """A disk that refuses makes a request fail, and not the server."""
 
     def __init__(self, store: BlockStore, quorums: QuorumSystem) -> None:
         self.store: Final = store
         self._quorums = quorums
+        self._keep_max_ns = 0
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """A put's answer holds only after :meth:`commit`.  None, for no answer, is left to servers that lie."""
-        if not may_ask(client, request):
+        if not may_ask(client, request) or self._keeps_too_long(request):
             return Status.FORBIDDEN, b""
         try:
             if request.kind == PUT:
@@ -39,7 +47,7 @@ class Answerer:
             if request.kind == GET:
                 block = self.store.get(request.names[0])
                 return (Status.MISSING, b"") if block is None else (Status.OK, block)
-            return Status.OK, self._question(request)
+            return Status.OK, self._question(client, request)
         except (OSError, sqlite3.OperationalError) as error:
             return _failure(error), b""
 
@@ -57,6 +65,8 @@ class Answerer:
 
     def follow(self, cluster: Cluster) -> None:
         """Go by the limits in a cluster.toml."""
+        self._keep_max_ns = int(cluster.times.keep_max_s * 1e9) + cluster.limits.client_time_window_ns
+        self.store.drop(cluster.snapshots.drop_since * 10**9, cluster.snapshots.drop_version)
         self.store.reserve_bytes = cluster.reserve_bytes
         self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
 
@@ -70,13 +80,37 @@ class Answerer:
             log.warning("a block of client %s is refused: %s", client.name, status.name.lower().replace("_", " "))
         return status
 
-    def _question(self, request: Request) -> bytes:
+    def _keeps_too_long(self, request: Request) -> bool:
+        keeps = request.kind == QUESTION and request.detail in _KEEPING
+        return keeps and request.time_ns > self.store.now() + self._keep_max_ns
+
+    def _enter(self, client: Client, request: Request) -> bool:
+        if len(request.names) != 2:
+            return False
+        head, dropped = request.names
+        is_copy = request.detail == Verb.ENTER_COPY
+        return self.store.enter(head, request.time_ns, client.index, int.from_bytes(dropped), is_copy)
+
+    def _question(self, client: Client, request: Request) -> bytes:
         store, names = self.store, request.names
         match Verb(request.detail):
             case Verb.USAGE:
                 return messages.pack_usage(store.usage())
             case Verb.LIST:
                 return messages.pack_listing(store.page(names[0] if names else b""))
+            case Verb.CATALOG:
+                return messages.pack_catalog([r._replace(head=shown_head(client, r.head)) for r in store.catalog()])
+            case Verb.CONDITION:
+                return messages.pack_condition(store.condition())
+            case Verb.SCRUBBED:
+                store.losses.scrubbed(request.time_ns)
+                yes = set()
+            case Verb.PIN:
+                yes = store.pin(names, request.time_ns, client.index)
+            case Verb.PINNED:
+                yes = set(filter(store.is_pinned, names))
+            case Verb.ENTER | Verb.ENTER_COPY:
+                yes = set(names) if self._enter(client, request) else set()
             case Verb.HAS:
                 yes = set(filter(store.has, names))
             case Verb.CONDEMN:

@@ -1,7 +1,7 @@
 """Where each block is in the log: an SQLite database, which can be made anew from the log."""
 
 import sqlite3
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -46,10 +46,30 @@ CREATE TRIGGER IF NOT EXISTS marked AFTER UPDATE ON blocks WHEN new.condemned_ns
 END;
 CREATE TRIGGER IF NOT EXISTS unmarked AFTER UPDATE ON blocks WHEN old.condemned_ns BEGIN {_UNMARK} END;
 CREATE TRIGGER IF NOT EXISTS collected AFTER DELETE ON blocks WHEN old.condemned_ns BEGIN {_UNMARK} END;
+CREATE TABLE IF NOT EXISTS ends AS
+    SELECT place / {SEGMENT_BYTES} AS segment, max(place + {_FOOTPRINT.format("blocks")}) AS reach
+    FROM blocks GROUP BY segment;
+CREATE UNIQUE INDEX IF NOT EXISTS ends_by_segment ON ends (segment);
+CREATE TRIGGER IF NOT EXISTS lengthened AFTER INSERT ON blocks BEGIN
+    INSERT INTO ends VALUES (new.place / {SEGMENT_BYTES}, new.place + {_FOOTPRINT.format("new")})
+        ON CONFLICT (segment) DO UPDATE SET reach = max(reach, excluded.reach);
+END;
+CREATE TABLE IF NOT EXISTS losses (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
 COMMIT;
 """  # noqa: S608 - of constants
 _SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name)
     DO UPDATE SET owner = excluded.owner, put_ns = excluded.put_ns, condemned_ns = excluded.condemned_ns"""
+
+
+_BEYOND: Final = f"""
+DELETE FROM blocks
+WHERE place + {_FOOTPRINT.format("blocks")} > (SELECT reach FROM ends WHERE segment = place / {SEGMENT_BYTES})
+"""  # noqa: S608 - of constants
+
+
+def is_damage(error: sqlite3.DatabaseError) -> bool:
+    """Return whether an error says that the file is spoilt, and not that the disk refuses."""
+    return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class Entry(NamedTuple):
@@ -102,7 +122,39 @@ class Index:
         """Forget blocks."""
         with self._db:
             self._db.executemany("DELETE FROM blocks WHERE name = ?", [(record.name,) for record in records])
-            self._db.execute("DELETE FROM segments WHERE NOT blocks")
+            self._forget_empty_segments()
+
+    def expect(self, segments: Iterable[int]) -> None:
+        """Note that these segments have records, which the index may not know yet."""
+        upsert = "INSERT INTO ends VALUES (?1, ?2) ON CONFLICT (segment) DO UPDATE SET reach = ?2 WHERE reach < ?2"
+        with self._db:
+            self._db.executemany(upsert, [(segment, segment * SEGMENT_BYTES + 1) for segment in segments])
+
+    def lengths(self) -> dict[int, int]:
+        """Return how long the file of each segment must be."""
+        return {segment: reach - segment * SEGMENT_BYTES for segment, reach in self._db.execute("SELECT * FROM ends")}
+
+    def cut(self, lengths: Mapping[int, int]) -> None:
+        """Forget the blocks that do not fit into segments of these lengths."""
+        ends = [(segment * SEGMENT_BYTES + length, segment) for segment, length in lengths.items()]
+        with self._db:
+            self._db.executemany("UPDATE ends SET reach = ? WHERE segment = ?", ends)
+            self._db.execute(_BEYOND)
+            self._forget_empty_segments()
+
+    def losses(self) -> dict[bytes, int]:
+        """Return what :meth:`save_losses` has saved."""
+        return dict(self._db.execute("SELECT * FROM losses"))
+
+    def save_losses(self, times: Mapping[bytes, int | None]) -> None:
+        """Save when each loss was noticed.  None removes one."""
+        with self._db:
+            self._db.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?)", times.items())
+            self._db.executemany("DELETE FROM losses WHERE name = ? AND at IS NULL", [(name,) for name in times])
+
+    def _forget_empty_segments(self) -> None:
+        self._db.execute("DELETE FROM ends WHERE segment IN (SELECT segment FROM segments WHERE NOT blocks)")
+        self._db.execute("DELETE FROM segments WHERE NOT blocks")
 
     def close(self) -> None:
         """Let go of the file."""

@@ -23,6 +23,8 @@ from qunfs.protocol.model.errors import StorageError
 
 PAGE_BYTES: Final = 4096
 SEGMENT_BYTES: Final = 64 << 20
+SEGMENTS: Final = "[0-9a-f]" * 8
+SUFFIX: Final = ".segment"
 _FIELDS: Final = Struct(">32sII")
 """Name, size and owner."""
 _CHECK_BYTES: Final = 8
@@ -72,7 +74,7 @@ class Log:
     def recover(self, start: int) -> Iterator[Record]:
         """The sound records from a place on; the log goes on behind the last."""
         self.end = start
-        for segment in sorted(int(path.stem, 16) for path in self._directory.glob("[0-9a-f]" * 8 + ".log")):
+        for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
             if segment >= start // SEGMENT_BYTES:
                 self.adopt(segment)
                 self.sync()
@@ -116,6 +118,22 @@ class Log:
                 raise
             return None
         return block if name_of(block) == record.name else None
+
+    def is_erased(self, record: Record) -> bool:
+        """Return whether a record's header is gone."""
+        segment, at = divmod(record.place, SEGMENT_BYTES)
+        try:
+            return self._record(os.pread(self._file(segment), HEADER_BYTES, at), record.place) is None
+        except FileNotFoundError:
+            return True
+
+    def length(self, segment: int) -> int:
+        """Return the size of a segment's file by its name.  One that was removed behind our back is closed."""
+        try:
+            return self._path(segment).stat().st_size
+        except FileNotFoundError:
+            self._close(segment)
+            return 0
 
     def serve(self, record: Record) -> bytes | None:
         """The same for a client.  Without syncs a block is most likely in the cache, and not yet on the disk."""
@@ -217,7 +235,7 @@ class Log:
             os.close(self._files.pop(segment))
 
     def _path(self, segment: int) -> Path:
-        return self._directory / f"{segment:08x}.log"
+        return self._directory / f"{segment:08x}{SUFFIX}"
 
 
 def _punch(file: int, at: int, length: int) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from qunfs.base.system_errors import explained, process_remedy
-from qunfs.block_server import index, priority
+from qunfs.block_server import folder, index, priority
 from qunfs.block_server.answering import Answerer
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
@@ -34,7 +34,7 @@ def run(
     directory = cluster.blocks_directory(server)
     try:
         _lock(directory)
-        store = BlockStore(directory, cluster.identity, durable)
+        store = _open(cluster, server, durable)
         service = BlockService(cluster, server, make_answerer(store, cluster.quorums))
         service.listen()
         if line is not None:
@@ -48,7 +48,7 @@ def run(
             service.step()
     except sqlite3.DatabaseError as error:
         path = directory / index.FILE_NAME
-        if error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+        if index.is_damage(error):
             log.error("%s is damaged and will be made anew: check that disk", path)
             path.unlink()
         else:
@@ -59,6 +59,19 @@ def run(
     except QunfsError as error:
         log.error("block server %d stops: %s", server, explained(error) or error)
     return 1
+
+
+def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
+    """Open the store.  An empty folder is a loss if this server, or the one that it replaces, has had another."""
+    directory = cluster.blocks_directory(server)
+    witness = directory.with_name("blocks.made")
+    is_new = not (directory / folder.FILE_NAME).exists()
+    store = BlockStore(directory, cluster.identity, durable)
+    if is_new and (witness.exists() or cluster.servers[server].replacement):
+        store.losses.note(f"{directory} is empty, but this server has had blocks")
+    with contextlib.suppress(OSError):
+        witness.touch()
+    return store
 
 
 def _lock(directory: Path) -> None:

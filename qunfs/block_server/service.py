@@ -9,6 +9,7 @@ one that takes no replies stop the others, and it counts processor time, while a
 
 import contextlib
 import math
+import sqlite3
 import time
 from collections import Counter, deque
 from collections.abc import Collection
@@ -33,6 +34,7 @@ _GROUP_MAX: Final = 32
 """Puts in one sync: half of a client's window, so that it sends on meanwhile."""
 _GROUP_S: Final = 0.05
 """How long a put waits for those that were said to follow."""
+_SEGMENTS_LOOK_S: Final = 60.0
 
 
 class BlockService:
@@ -49,6 +51,7 @@ class BlockService:
         self._served: Counter[int] = Counter()
         self._watches: dict[Connection, Watch] = {}
         self._tell_at = 0.0
+        self._look_at = time.monotonic() + _SEGMENTS_LOOK_S
         self._watcher = Watcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
@@ -76,11 +79,16 @@ class BlockService:
             self._acknowledge()
         elif time.monotonic() >= self._tell_at:  # others use the disk too
             self._tell_all()
+        if time.monotonic() >= self._look_at:
+            self._look_at = time.monotonic() + _SEGMENTS_LOOK_S
+            with contextlib.suppress(OSError, sqlite3.OperationalError):  # puts say what is wrong with the disk
+                self._answerer.store.condition()
 
     def figures(self) -> dict[str, Any]:
         """For the metrics of its replica."""
         usage, served = self._answerer.store.usage(), self._served
         sizes = {"blocks": usage.blocks, "bytes": usage.bytes, "free": usage.free, "total": usage.total}
+        sizes["losses"] = self._answerer.store.losses.count()
         return {**sizes, "requests": {"put": served[PUT], "get": served[GET], "question": served[QUESTION]}}
 
     # ---- what the reactor tells

@@ -7,31 +7,35 @@ clean shutdown: every start is a recovery.
 import contextlib
 import logging
 import os
-import re
 import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
-from qunfs.base.paths import sync_directory
+from qunfs.base.words import counted
+from qunfs.block_server import index, pins
+from qunfs.block_server.folder import FORMAT as FORMAT
+from qunfs.block_server.folder import Folder
 from qunfs.block_server.index import Entry, Index
-from qunfs.block_server.log import SEGMENT_BYTES, Log, Record, footprint
-from qunfs.blocks.messages import Draw, Left, Listed, Status, Usage
+from qunfs.block_server.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
+from qunfs.block_server.losses import Losses
+from qunfs.block_server.pins import Pins
+from qunfs.blocks.messages import Condition, Draw, Entered, Left, Listed, Status, Usage
 from qunfs.blocks.names import name_of
-from qunfs.cluster import keys
-from qunfs.protocol.model.errors import StorageError
 
 log = logging.getLogger("qunfs.blocks")
 
-FORMAT: Final = "qunfs blocks 1"
 RECENT_MAX: Final = 1024
 """Entries that the index may lack."""
 BALLAST_BYTES: Final = 8 << 20
 """A file that is given up when others have filled the disk, so that the index can still note garbage."""
 OVERDRAFT_BYTES: Final[dict[int, int]] = {Draw.NOTHING: 0, Draw.ACCEPTED: 8 << 20, Draw.SHORTENING: 32 << 20}
 """How far puts may go beyond a quota, or into what is kept free on the disk."""
+
+
+T = TypeVar("T")
 
 
 def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
@@ -42,6 +46,11 @@ def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
 def may_delete(entry: Entry, before_ns: int) -> bool:
     """Only what has been condemned for long enough, with no put and no pardon since."""
     return 0 < entry.condemned_ns < before_ns
+
+
+def is_spared(pinned_until_ns: int, before_ns: int, now_ns: int) -> bool:
+    """Return whether a pin keeps a block.  The grace begins when the pin ends, so that a restore can still commit."""
+    return pinned_until_ns >= min(before_ns, now_ns)
 
 
 def is_charged(entry: Entry | None, owner: int) -> bool:
@@ -60,16 +69,26 @@ class BlockStore:
         self.quotas: dict[int, int] = {}
         """This server's share of each client's quota, by the client's number."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
-        self._log = Log(directory, _secret(directory, identity), durable)
-        self._index = Index(directory)
+        folder = Folder(directory, identity)
+        missing = [name for name in (index.FILE_NAME, pins.FILE_NAME) if folder.lacks(name)]
+        self._log = Log(directory, folder.secret, durable)
+        self._index = self._with_room(lambda: Index(directory))
+        self.losses: Final = Losses(self._index, clock)
+        for name in missing:
+            self.losses.note(f"{directory / name} was lost")
+        self._pins = self._with_room(lambda: Pins(directory))
+        self._with_room(folder.upgrade)
         self._recent: dict[bytes, Entry] = {}
         self._owes_pardon = False
-        owners = self._index.owners()
-        self._blocks = sum(blocks for _, blocks, _ in owners)
-        self._bytes = Counter({owner: size for owner, _, size in owners})
-        self._condemned = Counter(dict(self._index.condemned()))
+        self._segment = -1
+        self._new_segments: set[int] = set()
+        """The index hears of these before puts are acknowledged, or the loss of such a file could go unnoticed."""
+        self._awaited: dict[int, set[bytes]] = {}
+        """These are the blocks that each client's last PIN did not find."""
+        self._count()
         self._overdrawn = 0
         """Since the disk last had space."""
+        self._cut_to_segments()
         self._recover()
         self._take_ballast()
 
@@ -98,12 +117,18 @@ class BlockStore:
         elif not self._take_from_disk(size, draw):
             return Status.FULL
         else:
-            self._add(self._log.append(name, block, owner))
+            self._add(record := self._log.append(name, block, owner))
+            if record.place // SEGMENT_BYTES != self._segment:
+                self._segment = record.place // SEGMENT_BYTES
+                self._new_segments.add(self._segment)
         return Status.OK
 
     def commit(self) -> None:
         """Make all puts durable."""
         self._log.sync()
+        if self._new_segments:
+            self._with_room(lambda: self._index.expect(self._new_segments))
+            self._new_segments.clear()
         if self._owes_pardon:
             self._catch_up()
 
@@ -112,12 +137,21 @@ class BlockStore:
         entry = self._find(name)
         block = None if entry is None else self._log.serve(entry.record)
         if entry is not None and block is None:
-            log.error("a block in %s is damaged: check the disk, then: qunfs contents scrub", self._directory)
+            self.losses.note(f"a block in {self._directory} is damaged", name)
+        elif name in self.losses:
+            self.losses.forget([name])
         return block
 
     def has(self, name: bytes) -> bool:
-        """Whether a block was stored, without reading it."""
-        return self._find(name) is not None
+        """Return whether a block is here, without reading it."""
+        entry = self._find(name)
+        return entry is not None and self._is_here(entry)
+
+    def condition(self) -> Condition:
+        """Look whether segments have been removed or cut short, and return what waits for a scrub."""
+        self._catch_up()
+        self._cut_to_segments()
+        return Condition(self._clock(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:
         """How much is stored, by whom, and how much more fits."""
@@ -149,11 +183,13 @@ class BlockStore:
 
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
         """Take the mark away; which had it."""
-        return self._mark([entry for entry in self._entries(names) if entry.condemned_ns], 0)
+        return self._mark([one for one in self._entries(names) if one.condemned_ns and self._is_here(one)], 0)
 
     def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
         """Delete what was condemned before a time; which that is."""
-        records = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
+        due = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
+        records = [record for record in due if not self._is_kept(record.name, before_ns)]
+        deleted = {record.name for record in records}
         self._with_room(lambda: self._log.erase(records))  # first: after a crash they are listed and deleted again
         self._with_room(lambda: self._index.delete(records))
         self._blocks -= len(records)
@@ -163,13 +199,78 @@ class BlockStore:
         for segment in {record.place // SEGMENT_BYTES for record in records}:
             if self._index.is_empty(segment):
                 self._log.remove(segment)
+                self._segment = -1
+        self._with_room(lambda: self._pins.forget(deleted))
+        self.losses.forget(deleted)
         self._take_ballast()
-        return {record.name for record in records}
+        return deleted
+
+    def pin(self, names: Sequence[bytes], until_ns: int, client: int) -> set[bytes]:
+        """Keep blocks until a time, and return those that are here.
+
+        The others are not deleted before the client's next PIN.  So it can put them, and nobody gets in between.
+        """
+        here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
+        self._with_room(lambda: self._pins.extend(here, self._clock(), until_ns))
+        self._awaited[client] = set(names) - here
+        return here
+
+    def is_pinned(self, name: bytes) -> bool:
+        """Return whether a block has a pin that has not ended."""
+        return self._pins.until(name) >= self._clock()
+
+    def enter(self, head: bytes, until_ns: int, client: int, dropped: int, is_copy: bool = False) -> bool:
+        """List a snapshot whose head is pinned here, unless a drop has ended some of its pins meanwhile."""
+        if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
+            return False
+        return self._with_room(lambda: self._pins.enter(Entered(head, client, is_copy, self._clock(), until_ns)))
+
+    def catalog(self) -> list[Entered]:
+        """Return the snapshots that have not run out."""
+        return self._pins.catalog(self._clock())
+
+    def drop(self, since_ns: int, version: int) -> None:
+        """Give up the snapshots from a time on, once for each version of cluster.toml that orders it."""
+        if version > self._pins.dropped:
+            self._with_room(lambda: self._pins.drop(since_ns, version, self._clock()))
+            log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
+
+    def now(self) -> int:
+        """Return the time by the store's clock."""
+        return self._clock()
 
     def close(self) -> None:
         """Let go of the files, as a killed process would."""
         self._index.close()
+        self._pins.close()
         self._log.close()
+
+    def _is_here(self, entry: Entry) -> bool:
+        """A crash during a deletion leaves entries of erased blocks.  Those are marked, and have no pin."""
+        name = entry.record.name
+        may_be_erased = entry.condemned_ns > 0 and not self.is_pinned(name)
+        return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
+
+    def _is_kept(self, name: bytes, before_ns: int) -> bool:
+        is_awaited = any(name in names for names in self._awaited.values())
+        return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
+
+    def _cut_to_segments(self) -> None:
+        """Forget the blocks whose segments are missing or too short."""
+        wanted = self._index.lengths()
+        short = {segment: length for segment in wanted if (length := self._log.length(segment)) < wanted[segment]}
+        if short:
+            lost = f"{counted(len(short), 'segment')} removed or cut short, such as {min(short):08x}{SUFFIX}"
+            self.losses.note(f"{self._directory} has lost blocks ({lost})")
+            self._with_room(lambda: self._index.cut(short))
+            self._segment = -1
+            self._count()
+
+    def _count(self) -> None:
+        owners = self._index.owners()
+        self._blocks = sum(blocks for _, blocks, _ in owners)
+        self._bytes = Counter({owner: size for owner, _, size in owners})
+        self._condemned = Counter(dict(self._index.condemned()))
 
     def _charged(self, owner: int, quota_bytes: int) -> int:
         """Condemned blocks do not count, up to as much again: so space comes back long before they may be deleted."""
@@ -191,7 +292,7 @@ class BlockStore:
 
     def _recover(self) -> None:
         for record in self._log.recover(self._index.end):
-            if not self.has(record.name):
+            if self._find(record.name) is None:
                 self._add(record)
             if len(self._recent) > RECENT_MAX:
                 log.info("making the index of %s anew", self._directory)
@@ -217,6 +318,7 @@ class BlockStore:
             record = record._replace(owner=owner)
         self._recent[record.name] = Entry(record, self._clock())
         self._owes_pardon |= bool(entry.condemned_ns)
+        self.losses.forget([record.name])
 
     def _forget_the_future(self, entries: list[Entry], now: int) -> None:
         """Times from a clock that was years ahead would keep garbage for years."""
@@ -243,6 +345,7 @@ class BlockStore:
         self._log.sync()
         self._save(self._recent.values())
         self._recent.clear()
+        self._new_segments.clear()
         self._owes_pardon = False
 
     def _save(self, entries: Collection[Entry]) -> None:
@@ -257,30 +360,15 @@ class BlockStore:
         kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
         return max(0, free - kept), max(0, total - kept)
 
-    def _with_room(self, change: Callable[[], None]) -> None:
+    def _with_room(self, change: Callable[[], T]) -> T:
         try:
-            change()
+            return change()
         except (OSError, sqlite3.OperationalError):
             (self._directory / "ballast").unlink(missing_ok=True)
-            change()
+            return change()
 
     def _take_ballast(self) -> None:
         if self._room()[0] >= BALLAST_BYTES:
             with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
                 if file.tell() < BALLAST_BYTES:
                     os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)
-
-
-def _secret(directory: Path, identity: bytes) -> bytes:
-    """What the log's headers are checked with, from the file that says whose store this is."""
-    path, head = directory / "format", f"{FORMAT}\n{identity.hex()}\n"
-    if not path.exists():
-        if any(directory.glob("*.log")):
-            raise StorageError(f"{path} is missing: restore it, or empty the folder and run: qunfs contents scrub")
-        keys.replace(path, f"{head}{os.urandom(32).hex()}\n")
-        sync_directory(directory)
-        sync_directory(directory.parent)
-    found = re.fullmatch(head + "([0-9a-f]{64})\n", path.read_text("ascii", "replace"))
-    if found is None:
-        raise StorageError(f"{path} is of another cluster or release, or damaged: give this server an empty folder")
-    return bytes.fromhex(found[1])

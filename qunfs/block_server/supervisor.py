@@ -67,6 +67,20 @@ class Supervisor:
                     log.error("block server %d cannot be started: %s", self._server, error)
 
 
+def serve_alone(cluster: Cluster) -> None:
+    """Run those block servers of this machine that do not run, until SIGINT or SIGTERM.  Raises LocalError."""
+    servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
+    if not servers:
+        raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")
+    ending = threading.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: ending.set())
+    supervisors = [Supervisor(cluster, server, "sync") for server in servers]
+    ending.wait()
+    for supervisor in supervisors:
+        supervisor.stop()
+
+
 def end_with(parent: int) -> None:
     """Have this process killed when its parent ends, however that happens."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))

@@ -12,7 +12,7 @@ import trio
 from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import FEW, Dispatcher
 from qunfs.blocks.lanes import SILENT_S, Job
-from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Draw, Listed, Usage, Verb
+from qunfs.blocks.messages import GET, NAMES_MAX, PUT, QUESTION, Condition, Draw, Entered, Listed, Usage, Verb
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.blocks.placing import lack_of_space, preference, usable_room
 from qunfs.cluster import Cluster
@@ -110,7 +110,7 @@ class BlockClient(Driver[Dispatcher]):
         return page
 
     async def has(self, server: int, names: Sequence[bytes]) -> list[bool]:
-        """Whether it has each block, by its index: a rotten copy counts too."""
+        """Whether it has each block, as far as it knows: a copy may have rotted unread."""
         return await self._ask_of_each(server, Verb.HAS, names)
 
     async def condemn(self, server: int, names: Sequence[bytes], began_ns: int) -> list[bool]:
@@ -124,6 +124,33 @@ class BlockClient(Driver[Dispatcher]):
     async def delete(self, server: int, names: Sequence[bytes], before_ns: int) -> list[bool]:
         """Delete those that have been marked since before a time of its clock; whether each was deleted."""
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)
+
+    async def pin(self, server: int, names: Sequence[bytes], until_ns: int) -> list[bool]:
+        """Have it keep blocks until a time, and return whether it has each."""
+        return await self._ask_of_each(server, Verb.PIN, names, until_ns)
+
+    async def pinned(self, server: int, names: Sequence[bytes]) -> list[bool]:
+        """Return whether each block has a pin that has not ended."""
+        return await self._ask_of_each(server, Verb.PINNED, names)
+
+    async def enter(self, server: int, head: bytes, until_ns: int, dropped: int = 0, is_copy: bool = False) -> bool:
+        """Have it list a snapshot, and return whether it does.  ``dropped`` is from its :meth:`condition`."""
+        verb = Verb.ENTER_COPY if is_copy else Verb.ENTER
+        return (await self._ask_of_each(server, verb, [head, dropped.to_bytes(NAME_BYTES)], until_ns))[0]
+
+    async def catalog(self, server: int) -> list[Entered]:
+        """Return the snapshots that it lists."""
+        rows: list[Entered] = await self._ask(server, Verb.CATALOG)
+        return rows
+
+    async def condition(self, server: int) -> Condition:
+        """Have it look for lost files, and return how it is."""
+        condition: Condition = await self._ask(server, Verb.CONDITION)
+        return condition
+
+    async def scrubbed(self, server: int, began_ns: int) -> None:
+        """Tell it that what it had lost before a time of its clock has been seen to."""
+        await self._ask(server, Verb.SCRUBBED, time_ns=began_ns)
 
     async def _ask_of_each(self, server: int, verb: Verb, names: Sequence[bytes], time_ns: int = 0) -> list[bool]:
         answers: list[bool] = []

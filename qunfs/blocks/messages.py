@@ -28,6 +28,8 @@ MORE: Final = 1
 HEAD_BYTES: Final = 2
 NAMES_MAX: Final = 512
 """In one question or one page of a listing: some milliseconds of a server's time."""
+ROWS_MAX: Final = 4096
+"""A whole catalog fits into one reply, so no liar can make it endless."""
 LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
 NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
 CLIENT_NETWORK: Final = NetworkLimits(receive_bytes=NETWORK.receive_bytes - NAME_BYTES)
@@ -39,6 +41,8 @@ _DISK: Final = Struct(">qQQQQ")
 _SHARE: Final = Struct(">IQ")
 _LISTED: Final = Struct(">32sIq")
 _NOTICE: Final = Struct(">BBQ")
+_ENTERED: Final = Struct(">32sI?qq")
+_CONDITION: Final = Struct(">qQQ")
 
 
 class Status(IntEnum):
@@ -62,6 +66,15 @@ class Verb(IntEnum):
     CONDEMN = 3
     PARDON = 4
     DELETE = 5
+    PIN = 6
+    PINNED = 7
+    ENTER = 8
+    """The names are a snapshot's head, and the last drop that the client knows the server to have done."""
+    ENTER_COPY = 9
+    """This is ENTER by a scrub, whose client has not taken the snapshot."""
+    CATALOG = 10
+    CONDITION = 11
+    SCRUBBED = 12
 
 
 class Draw(IntEnum):
@@ -109,6 +122,24 @@ class Listed(NamedTuple):
     size: int
     condemned_ns: int
     """Since when by the server's clock; 0 if it is not condemned."""
+
+
+class Entered(NamedTuple):
+    """This is a row of a server's catalog.  The server has filled in who entered it, and when."""
+
+    head: bytes
+    client: int
+    is_copy: bool
+    at_ns: int
+    until_ns: int
+
+
+class Condition(NamedTuple):
+    """A server tells its time, how many losses wait for a scrub, and the ``drop_version`` of its last drop."""
+
+    now_ns: int
+    losses: int
+    dropped: int
 
 
 def pack_question(names: Sequence[bytes] = (), time_ns: int = 0) -> bytes:
@@ -162,13 +193,29 @@ def pack_listing(page: Sequence[Listed]) -> bytes:
     return b"".join(_LISTED.pack(*listed) for listed in page)
 
 
-def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | list[Listed] | list[bool]:
+def pack_catalog(rows: Sequence[Entered]) -> bytes:
+    """Return the answer to CATALOG."""
+    return b"".join(_ENTERED.pack(*row) for row in rows)
+
+
+def pack_condition(condition: Condition) -> bytes:
+    """Return the answer to CONDITION."""
+    return _CONDITION.pack(*condition)
+
+
+def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | Condition | list[Any]:
     """The answer to a question: for most verbs, yes or no for each name.  Raises MalformedMessage."""
     names = question[_TIME.size :]
     if verb == Verb.USAGE:
         return _usage_untrusted(body)
     if verb == Verb.LIST:
         return _listing_untrusted(names, body)
+    if verb == Verb.CATALOG:
+        return [Entered(*row) for row in _rows_untrusted(_ENTERED, body)]
+    if verb == Verb.CONDITION:
+        if len(body) != _CONDITION.size:
+            raise MalformedMessage("a condition of a wrong length")
+        return Condition(*_CONDITION.unpack(body))
     if len(body) * NAME_BYTES != len(names):
         raise MalformedMessage("an answer about other blocks than were named")
     return [bool(byte) for byte in body]

@@ -107,7 +107,8 @@ def scrub(
 ) -> None:
     """Read every copy of every block, and replace the bad ones.
 
-    It names servers that lie and files that are lost.  With --quick it fills a new or emptied server.
+    It covers the snapshots too, and names servers that lie and files that are lost.
+    With --quick it fills a new or emptied server.
 
     \b
     Example:
@@ -136,6 +137,27 @@ def scrub(
         reports.tell_scrubbed(done)
     if done.undone():
         raise typer.Exit(EXIT_LEFT)
+
+
+@app.command()
+def serve(directory: ClusterDirectory) -> None:
+    """Run this machine's block servers without their replicas.
+
+    Snapshots can then be listed, mounted and dumped although the replicas cannot start.  It stays in the foreground
+    until Ctrl-C or SIGTERM.  End it before "qunfs up".
+
+    \b
+    Example:
+      qunfs contents serve c
+
+    Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.admin.snapshots import require_replicated
+    from qunfs.block_server.supervisor import serve_alone
+
+    require_replicated(loaded := cluster.load(directory))
+    serve_alone(loaded)
 
 
 @app.command()

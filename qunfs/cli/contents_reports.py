@@ -45,6 +45,10 @@ def tell_collected(done: "Collected", grace: str, dry_run: bool) -> None:
         print(f"{counted(done.damaged_files, 'file')} cannot be read in full: qunfs contents scrub says which")
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
+    if pinned := sum(swept.pinned_bytes for swept in done.servers):
+        print(
+            f"snapshots hold {size(pinned)} until their dates; the servers' operators can free it: qunfs snapshot drop"
+        )
     if waiting := sum(swept.waiting_bytes for swept in done.servers):
         print(
             f"{size(waiting)} can go {grace} after a run has marked them; to free it now see: qunfs contents gc --help"
@@ -58,6 +62,10 @@ def tell_scrubbed(done: "Scrubbed") -> None:
     _tell_troubles(done.troubles())
     for _, path in done.lost:
         print(f"{path}: cannot be read in full; restore it or remove it")
+    for name in done.damaged_snapshots:
+        print(f"snapshot {name} cannot be read in full, nor can others that share its lost blocks")
+    if done.snapshots:
+        print(f"{counted(done.snapshots, 'snapshot')} scrubbed")
     if done.local_files:
         print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"

@@ -25,6 +25,8 @@ class ContentsStatus(BlockStatus):
         tell(f"{taking} of {counted(len(rows), 'block server')} can take blocks; each block needs {self.copies}{stuck}")
         if any(row["state"] == "full" for row in rows):
             tell(f"to free space, remove files and run: qunfs contents gc {where}")
+            if self.news.listings():
+                tell(f"snapshots hold removed files; the servers' operators can free that: qunfs snapshot drop {where}")
         for client in self.cluster.clients:
             quota = "" if client.quota_bytes is None else f" of its quota of {size(client.quota_bytes)}"
             if (use := self.use(client)) or quota:
@@ -32,8 +34,20 @@ class ContentsStatus(BlockStatus):
         tell(_scrub_line(self.scrub) if self.scrub else f"no scrub is known; run: qunfs contents scrub {where}")
         if (gc := self.upkeep.get("gc")) and gc.has_run:
             tell(f"last gc, {date(gc.since)}")
-        for line in complaints(self.cluster, self.upkeep):
+        tell(self._snapshots_line(where))
+        for line in (*complaints(self.cluster, self.upkeep), *self.news.complaints()):
             tell(line)
+
+    def _snapshots_line(self, where: str) -> str:
+        told = self.snapshots()
+        if told["count"] is None:
+            return "the snapshots are unknown: too few block servers answer"
+        if not told["count"]:
+            return f"no snapshots; to get files back one day, see: qunfs snapshot schedule {where}"
+        room = "the next gc will tell how much room only they hold"
+        if told["bytes"] is not None:
+            room = f"only they held {size(told['bytes'])} at the gc of {date(told['bytes_at'])}"
+        return f"{counted(told['count'], 'snapshot')}, the newest of {date(int(told['newest']))}; {room}"
 
     def tell_of_mounts(self) -> None:
         """Print the mounts of other machines."""

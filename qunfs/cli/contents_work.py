@@ -4,7 +4,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from qunfs.admin.contents import note_success, post_scrub, surveying
+from qunfs.admin.contents import note_success, post_collected, post_scrub, surveying
 from qunfs.admin.superuser import run_as
 from qunfs.cli.output import say
 from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, finished, working
@@ -12,6 +12,7 @@ from qunfs.cluster import Cluster
 from qunfs.compat.old_names import attributes_of
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
+from qunfs.snapshots.scrubbing import scrub_all
 from qunfs.upkeep import scrubbing
 from qunfs.upkeep.collecting import Collected, collect
 from qunfs.upkeep.survey import Survey
@@ -47,7 +48,7 @@ def run_scrub(
 
     async def work(survey: Survey, _: MetadataService) -> scrubbing.Scrubbed:
         began = time.time()
-        done = await scrubbing.Scrub(survey, quick=quick, dry_run=dry_run).run()
+        done = await scrub_all(survey, quick=quick, dry_run=dry_run)
         if not dry_run:
             await post_scrub(survey.holders.blocks, client, done, quick, say)
         if not (dry_run or quick or done.undone()):
@@ -63,6 +64,8 @@ def run_gc(loaded: Cluster, client: str, wait: float, grace_s: int, dry_run: boo
     async def work(survey: Survey, _: MetadataService) -> Collected:
         began = time.time()
         done = await collect(survey, grace_s * 10**9, dry_run)
+        if not dry_run:
+            await post_collected(loaded, client, done)
         if not (dry_run or done.undone()):
             await note_success(loaded, client, "gc", began)
         return done

@@ -39,6 +39,9 @@ def dump(
     ] = 30.0,
     client: ClientName = None,
     wait: Wait = 30.0,
+    snapshot: Annotated[
+        str | None, typer.Option(metavar="ID", help="Dump this snapshot, which needs no replica.")
+    ] = None,
 ) -> None:
     """Write the whole namespace to a file, from which qunfs load makes it again.
 
@@ -50,17 +53,19 @@ def dump(
       qunfs dump c names.dump
       qunfs dump c | gzip > names.dump.gz
 
-    Exit codes: 0 written; 4 written, but the namespace has faults, and what they are about was left out or set right;
+    Exit codes: 0 written; 4 written, but something was left out, set aside or set right;
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
     from qunfs.admin.credentials import superuser_of
+    from qunfs.admin.snapshots import snapshot_client
     from qunfs.admin.superuser import run_as
+    from qunfs.cli import snapshot_work
     from qunfs.protocol.client.passes import View
 
     with working(EXIT_FAILED) as on_progress:
         loaded = cluster.load(directory)
-        name = superuser_of(loaded, client, changes=False).name
+        name = superuser_of(loaded, client, changes=False).name if snapshot is None else snapshot_client(loaded, client)
         with _output(file) as out:
 
             async def work(core: "QuClient", _: "MetadataService") -> "Written":
@@ -71,19 +76,24 @@ def dump(
                     say("warning: a dump leaves out the objects of your own types")
                 return await Dump(core, core, loaded.quorums, on_progress, still, loaded.key_fingerprint).write(out)
 
-            written = finished(run_as(loaded, name, wait, on_progress, work, View.START))
+            if snapshot is None:
+                written = finished(run_as(loaded, name, wait, on_progress, work, View.START))
+            else:
+                written = snapshot_work.dump(loaded, name, wait, snapshot, out, on_progress)
     for line in litter_lines(loaded, written.litter):
         say(line)
-    _tell(written)
-    if written.left_out or written.mended:
+    _tell(written, snapshot is not None)
+    if written.left_out or written.mended or written.set_aside:
         raise typer.Exit(EXIT_UNSOUND)
 
 
-def _tell(written: "Written") -> None:
+def _tell(written: "Written", is_snapshot: bool) -> None:
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
-    if not written.moment:
+    if not (written.moment or is_snapshot):
         say("the tree is complete, but not as it was at one moment: files were changed all the time")
+    if written.set_aside:
+        say(f"{counted(written.set_aside, 'object')} in /.moved-during-snapshot: moved all the time, or without a name")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and places set right"
         say(f"the namespace has faults: {done}; qunfs fsck says which")

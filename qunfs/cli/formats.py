@@ -9,6 +9,7 @@ from qunfs.nfsd.locks import monitor_list
 from qunfs.protocol.store import migration, versions
 from qunfs.registers import table as registers
 from qunfs.server import journal as replica_log
+from qunfs.snapshots import catalog
 from qunfs.vfs import journal as mount_journal
 
 
@@ -25,6 +26,7 @@ def formats() -> dict[str, str]:
         "lock holders": str(monitor_list.FORMAT),
         "cluster.toml": f"{cluster_file.FORMAT} ({cluster_file.FORMAT_REPLICATED} with replicated contents)",
         "dump": dump.FORMAT,
+        "snapshots": catalog.FORMAT,
     }
 
 

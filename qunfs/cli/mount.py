@@ -45,7 +45,8 @@ def mount(
     default when root mounts), writeback (faster: changes reach the replicas some 30 ms late, or at fsync; a crash of
     this machine loses them; also spelled async), nodeleg (hold no delegations, so that no other client ever waits for
     this one), locallocks (locks hold only within this mount), cache_mb=N (disk space for cached blocks of replicated
-    contents; 1024), metrics=[HOST:]PORT (for Prometheus), subdir=PATH (mount only this directory of the tree).
+    contents; 1024), metrics=[HOST:]PORT (for Prometheus), subdir=PATH (mount only this directory of the tree),
+    snapshot=ID (show a snapshot, read-only and without the replicas; also a label or "latest").
 
     As elsewhere: ro, noexec, noatime, sync, soft (a request that has waited too long fails with EIO), timeo=N (how long
     that is, in tenths of a second; 600), nonempty (no warning that the mount point has files in it), show_source (the

@@ -54,6 +54,7 @@ def helper(
       contents=PATH  the local directory for file contents
       wait=SECONDS   how long mounting waits for a quorum (30)
       subdir=PATH    mount only this directory of the tree
+      snapshot=ID    show a snapshot
       ro             read-only
       soft           fail a request with EIO when it has waited too long
       timeo=N        how long that is, in tenths of a second (600)

@@ -46,6 +46,9 @@ def nfs(
     ] = 45.0,
     wait: Wait = 30.0,
     metrics: MetricsAddress = None,
+    snapshot: Annotated[
+        str | None, typer.Option(metavar="ID", help='Serve this snapshot, read-only; also a label or "latest".')
+    ] = None,
 ) -> None:
     """Serve a cluster over NFS.
 
@@ -79,10 +82,11 @@ def nfs(
         given = default_exports(Credentials(os.getuid(), os.getgid(), tuple(os.getgroups())))
     if not given:
         raise typer.BadParameter(f"--export: exports nothing; give a line like: {DEFAULT}")
+    if snapshot is not None and (metrics or contents or standby):
+        raise typer.BadParameter("--snapshot goes with none of --metrics, --contents and --standby; leave those out")
     loaded = cluster.load(directory)
     name = loaded.client(client).name
     folder = loaded.contents_directory(name) if contents is None else absolute(contents)
     exported = Exports(given) if loaded.client(client).rights == "rw" else Exports(given).read_only()
-    serve(
-        NfsRequest(loaded, name, folder, wait, host, port, exported, standby, not nodeleg, portmapper, grace, metrics)
-    )
+    how = (standby, not nodeleg, portmapper, grace, metrics, snapshot)
+    serve(NfsRequest(loaded, name, folder, wait, host, port, exported, *how))

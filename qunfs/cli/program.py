@@ -9,7 +9,7 @@ import typer
 
 import qunfs
 
-GROUPS: Final = ("client", "server", "contents", "bench")
+GROUPS: Final = ("client", "server", "contents", "snapshot", "bench")
 """Modules with several commands, which their ``app`` has."""
 COMMANDS: Final = (
     *("init", "up", "down", "reload", "serve", "mount", "umount", "nfs", "status", "top", "inspect", "trace"),

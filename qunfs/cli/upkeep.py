@@ -1,15 +1,16 @@
-"""``qunfs upkeep``: run gc and scrub whenever they are due."""
+"""``qunfs upkeep``: run gc, scrub and snapshots whenever they are due."""
 
 from qunfs.cli.options import ClientName, ClusterDirectory, MetricsAddress
 
 
 def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: MetricsAddress = None) -> None:
-    """Collect garbage and scrub, whenever that is due.
+    """Collect garbage, scrub and take snapshots, whenever that is due.
 
     It stays in the foreground until SIGTERM or Ctrl-C.  "up" and the files of "deploy" start it for you.  It needs a
     client that may act for root, and works at a low priority.  Several machines may run it.
 
-    The table [times] of cluster.toml says how often: gc_every and scrub_every, which may be "off".
+    The table [times] of cluster.toml says how often: gc_every and scrub_every, which may be "off".  For snapshots
+    see "qunfs snapshot schedule".
 
     \b
     Example:

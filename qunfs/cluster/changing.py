@@ -35,7 +35,9 @@ from qunfs.cluster.model import (
     read_key,
 )
 from qunfs.cluster.saved_text import decoded
+from qunfs.cluster.snapshots import Rule
 from qunfs.cluster.successor import require_same_key
+from qunfs.cluster.times import time_text
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 
@@ -60,6 +62,29 @@ def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Clus
         old = cluster.client(name)
         new = replace(old, quota_bytes=quota_bytes)
         return _commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+
+
+def set_schedule(directory: Path | str, schedule: tuple[Rule, ...] | None, keep_max_s: float | None = None) -> Cluster:
+    """Return a cluster with this schedule of snapshots, or with the present one for None.
+
+    ``keep_max`` is raised to what the schedule needs, unless it is given.
+    """
+    with _changing(directory) as cluster:
+        snapshots = cluster.snapshots if schedule is None else replace(cluster.snapshots, schedule=schedule)
+        longest_s = max((rule.keep_s for rule in snapshots.schedule), default=0.0)
+        if keep_max_s is not None and keep_max_s < longest_s:
+            raise LocalError(
+                f"the schedule keeps snapshots for {time_text(longest_s)}: give a --keep-max that is no less"
+            )
+        times = replace(cluster.times, keep_max_s=keep_max_s or max(longest_s, cluster.times.keep_max_s))
+        return _commit(cluster, snapshots=snapshots, times=times)
+
+
+def drop_snapshots(directory: Path | str, since: int) -> Cluster:
+    """Return a cluster whose block servers give up the snapshots from a time on, in seconds since the epoch."""
+    with _changing(directory) as cluster:
+        version = next_version(cluster, cluster, *taken.others(cluster).values()).version
+        return _commit(cluster, snapshots=replace(cluster.snapshots, drop_since=since, drop_version=version))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import json
 import os
 import re
 import ssl
@@ -24,6 +25,7 @@ from qunfs.cluster.model import (
     Stamp,
 )
 from qunfs.cluster.saved_text import parsed
+from qunfs.cluster.snapshots import Snapshots
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, Table
 from qunfs.cluster.times import TIME_KEYS, Times
@@ -130,6 +132,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
         history=top.links("history") if top.has("history") else (),
         retired_index=top.integer("retired_index", 0, INDEX_MAX) if top.has("retired_index") else 0,
         times=_load_times(top),
+        snapshots=_load_snapshots(top),
     )
     try:
         _ = cluster.peers
@@ -152,7 +155,7 @@ def _is_replicated(top: Table) -> bool:
 
 def _tables_below(top: Table) -> list[Table]:
     members = [*top.tables("server", DEFAULT_LIMITS.servers_max), *top.tables("client", CLIENTS_MAX)]
-    return [top.table("genesis"), *([top.table("times")] if top.has("times") else []), *members]
+    return [top.table("genesis"), *[top.table(name) for name in ("times", "snapshots") if top.has(name)], *members]
 
 
 def _refuse_misplaced(top: Table) -> None:
@@ -168,6 +171,16 @@ def _load_times(top: Table) -> Times:
         return Times()
     table = top.table("times")
     return Times(**{f"{key}_s": table.seconds(key) for key in TIME_KEYS if table.has(key)})
+
+
+def _load_snapshots(top: Table) -> Snapshots:
+    if not top.has("snapshots"):
+        return Snapshots()
+    table = top.table("snapshots")
+    schedule = table.schedule("schedule") if table.has("schedule") else ()
+    if not table.has("drop_version"):
+        return Snapshots(schedule)
+    return Snapshots(schedule, table.integer("drop_since", 0, 2**33), table.integer("drop_version", 1, VERSION_MAX))
 
 
 def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
@@ -231,6 +244,8 @@ def text_of(cluster: Cluster) -> str:
     ]
     if changed := cluster.times.changed():
         lines += ["", "[times]", *(f'{key} = "{text}"' for key, text in changed.items())]
+    if changed_snapshots := cluster.snapshots.changed():
+        lines += ["", "[snapshots]", *(f"{key} = {json.dumps(value)}" for key, value in changed_snapshots.items())]
     for server in cluster.servers:
         lines += ["", "[[server]]", f"index = {server.index}", f'host = "{server.host}"', f"port = {server.port}"]
         lines += [f"block_port = {server.block_port}"] if server.block_port else []

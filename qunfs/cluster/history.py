@@ -27,7 +27,7 @@ def link_of(cluster: Cluster) -> Link:
         [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
         for one in sorted(cluster.clients, key=lambda client: client.index)
     ]
-    times = [changed] if (changed := cluster.times.changed()) else []
+    times = [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]
     text = json.dumps([cluster.identity.hex(), (cluster.key_fingerprint or b"").hex(), servers, clients, *times])
     return cluster.version, hashlib.blake2b(text.encode(), digest_size=16).hexdigest()
 
@@ -85,6 +85,10 @@ def _differences(old: Cluster, new: Cluster) -> Iterator[str]:
     for key in TIME_KEYS:
         if old.times.text_of(key) != new.times.text_of(key):
             yield f"has {key} {new.times.text_of(key)} instead of {old.times.text_of(key)}"
+    if old.snapshots.schedule != new.snapshots.schedule:
+        yield "has another schedule of snapshots"
+    if old.snapshots.drop_version != new.snapshots.drop_version:
+        yield "drops other snapshots"
 
 
 def _of_client(old: Client, new: Client) -> Iterator[str]:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from qunfs.base.paths import SMALL_BYTES_MAX, read_small
+from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
@@ -133,6 +134,7 @@ class Cluster:
     retired_index: int = 0
     """The highest index of a client that is gone, if that is above all present ones."""
     times: Times = DEFAULT_TIMES
+    snapshots: Snapshots = NO_SNAPSHOTS
 
     @cached_property
     def limits(self) -> Limits:

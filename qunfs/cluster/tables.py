@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
+from qunfs.cluster.snapshots import Rule, parse_schedule
 from qunfs.cluster.times import TIME_KEYS, TIME_RULE, seconds_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
@@ -21,10 +22,11 @@ KEYS: Final = {
     "": (
         *("format", "version", "identity", "b", "t", "levels", "local_sockets"),
         *("contents", "key_fingerprint", "reserve_bytes", "history", "retired_index"),
-        *("genesis", "times", "server", "client"),
+        *("genesis", "times", "snapshots", "server", "client"),
     ),
     "genesis": ("uid", "gid", "mode", "time_ns"),
     "times": TIME_KEYS,
+    "snapshots": ("schedule", "drop_since", "drop_version"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
     "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
 }
@@ -44,7 +46,7 @@ def _is_note(key: str, value: object) -> bool:
     """Whether a line was somebody's remark to the first release, which did not know these keys."""
     if key == "history":
         return not isinstance(value, list) or not any(_LINK.fullmatch(str(entry)) for entry in value)
-    if key == "times":
+    if key in ("times", "snapshots"):
         return not isinstance(value, dict)
     if key == "replacement":
         return not re.fullmatch(r"[0-9a-fA-F]{16}", str(value).strip())
@@ -133,6 +135,13 @@ class Table:
         if seconds is None:
             raise self.error(field, TIME_RULE)
         return seconds
+
+    def schedule(self, field: str) -> tuple[Rule, ...]:
+        value = self._fields.get(field)
+        try:
+            return parse_schedule([str(word) for word in value] if isinstance(value, list) else str(value).split())
+        except LocalError as error:
+            raise self.error(field, f'a list such as ["1h:2d", "1d:30d"]: {error}') from error
 
     def quorums(self, n: int) -> QuorumSystem:
         """Of n servers: a threshold (b and t), or a recursive one (levels), never both."""

@@ -26,6 +26,8 @@ class Times:
     gc_grace_s: float = 86400.0
     """How long a block that no file names is kept."""
     scrub_every_s: float = 7 * 86400.0
+    keep_max_s: float = 30 * 86400.0
+    """Block servers keep no snapshot for longer than this."""
 
     @property
     def full_grace_s(self) -> float:

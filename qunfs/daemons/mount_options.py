@@ -25,6 +25,7 @@ OPTION_TYPES: Final = {
     "cache_mb": int,
     "metrics": str,
     "subdir": str,
+    "snapshot": str,
     "soft": bool,
     "timeo": int,
     "nonempty": bool,
@@ -76,6 +77,8 @@ def typed_options(given: dict[str, str | None], also: Sequence[str] = ()) -> dic
         raise LocalError("-o writeback: needs delegations, which nodeleg and a time-out of 0 turn off; leave one out")
     if WRITEBACK in typed and ("sync" in typed or "dirsync" in typed):
         raise LocalError("-o writeback: sends changes late, which sync and dirsync forbid; leave one out")
+    if "snapshot" in typed and "metrics" in typed:
+        raise LocalError("-o metrics: the mount of a snapshot has none; leave it out")
     if typed.get("timeo") == 0:
         raise LocalError("-o timeo=0: give tenths of a second, at least 1")
     return typed
@@ -93,6 +96,10 @@ def _value_of(name: str, value: str | None) -> float | bool:
         from qunfs.metrics.address import parse
 
         return bool(parse(value or ""))
+    if name == "snapshot":
+        if not value:
+            raise LocalError('-o snapshot: give an id, a label or "latest", as in snapshot=latest')
+        return True
     if name == "subdir":
         if not value or ".." in value.split("/"):
             raise LocalError(f'-o subdir={value or ""}: give the path of a directory from the root, without ".."')

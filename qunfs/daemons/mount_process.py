@@ -25,7 +25,7 @@ from qunfs.daemons.client_process import (
     stop_on_signals,
     tell_counts,
 )
-from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, WRITEBACK, typed_options
+from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, Announcer
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.host import mounts
@@ -60,7 +60,7 @@ def serve(request: MountRequest, report_to: int) -> None:
 def serve_here(request: MountRequest, announce: Announce) -> None:
     """Serve a mount until it is unmounted, SIGTERM or SIGINT.  Raises LocalError when it could not be mounted."""
     with client_daemon(request.cluster, announce) as throttle:
-        if not trio.run(_serve, request, announce, throttle):
+        if not trio.run(_serve_snapshot if "snapshot" in request.options else _serve, request, announce, throttle):
             raise LocalError(f"{request.mountpoint}: a signal came before it was mounted")
     log.info("unmounted %s", request.mountpoint)
 
@@ -88,7 +88,6 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Whether it was mounted at all before a signal ended it."""
     import qunfs.fuse_client.mount
-    from qunfs.blocks.cache import DISK_BYTES
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
@@ -104,11 +103,9 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     def counters() -> dict[str, int]:
         return {name: read() for name, read in gauges.items()}
 
-    cache_mb = request.options.get("cache_mb")
-    cache_bytes = DISK_BYTES if cache_mb is None else int(cache_mb) << 20
     async with (
         core.running(outlasts_cancellation=True),
-        block_access(request.cluster, request.client, cache_bytes) as (blocks, access),
+        block_access(request.cluster, request.client, _cache_bytes(request)) as (blocks, access),
         trio.open_nursery() as nursery,
     ):
         spreads = options.delegations is not Mode.ASYNC  # a chain ends where the preferred quorum changes
@@ -143,6 +140,62 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     return mounted
 
 
+async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
+    """Do as :func:`_serve` does, for a snapshot.  Nothing in it changes, so the kernel may cache all."""
+    import qunfs.fuse_client.mount
+    from qunfs.daemons.snapshot_access import open_snapshot
+
+    usual, mounted = _fuse_options(request), False
+    options = dataclasses.replace(
+        usual,
+        attr_timeout=TIMEOUT_SECONDS_MAX,
+        entry_timeout=TIMEOUT_SECONDS_MAX,
+        revalidate=False,
+        flags=usual.flags | {"ro", "noatime", "nosuid", "nodev"},
+    )
+    name = request.options["snapshot"] or ""
+    async with trio.open_nursery() as outer:
+        outer.start_soon(stop_on_signals, outer.cancel_scope, "unmounting")
+        outer.start_soon(tell_counts, throttle)
+        async with (
+            open_snapshot(request.cluster, request.client, name, _cache_bytes(request)) as opened,
+            trio.open_nursery() as nursery,
+        ):
+            request = dataclasses.replace(request, contents=opened.folder)
+            announce(NOTE, f"snapshot {opened.snapshot}")
+
+            def on_ready() -> None:
+                nonlocal mounted
+                mounted = True
+                nursery.start_soon(_try_mountpoint, request, opened.blocks, announce)
+
+            nursery.start_soon(opened.keep_record, _record_of(request))
+            await qunfs.fuse_client.mount.serve(
+                opened.service,
+                request.mountpoint,
+                opened.folder,
+                options,
+                on_ready,
+                opened.blocks.give_up,
+                blocks=opened.access,
+            )
+            outer.cancel_scope.cancel()
+    return mounted
+
+
+def _cache_bytes(request: MountRequest) -> int:
+    from qunfs.blocks.cache import DISK_BYTES
+
+    cache_mb = request.options.get("cache_mb")
+    return DISK_BYTES if cache_mb is None else int(cache_mb) << 20
+
+
+def _record_of(request: MountRequest) -> mounts.MountRecord:
+    return mounts.MountRecord(
+        os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
+    )
+
+
 def _fuse_descriptor() -> int | None:
     """On which this process, having one mount, gets its requests from the kernel."""
     for link in Path("/proc/self/fd").iterdir():
@@ -158,16 +211,13 @@ async def _keep_record(
     counters: Callable[[], dict[str, int]] = dict,
     blocks: "BlockClient | None" = None,
 ) -> None:
-    record = mounts.MountRecord(
-        os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
-    )
-    metrics = request.options.get("metrics")
+    record, metrics = _record_of(request), request.options.get("metrics")
     await keep_record(
         request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks, metrics
     )
 
 
-async def _try_mountpoint(request: MountRequest, core: "QuClient", announce: Announce) -> None:
+async def _try_mountpoint(request: MountRequest, core: "QuClient | BlockClient", announce: Announce) -> None:
     """An operation through the kernel.  Raises LocalError, which unmounts, when it fails or takes too long."""
 
     def look() -> None:

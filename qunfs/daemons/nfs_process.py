@@ -8,12 +8,14 @@ import resource
 import secrets
 import shlex
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
+from blake3 import blake3
 
 from qunfs.admin.clocks import ask_for_clocks
 from qunfs.admin.credentials import credentials_of
@@ -31,6 +33,7 @@ from qunfs.daemons.client_process import (
     tell_counts,
 )
 from qunfs.daemons.mount_reports import Announcer
+from qunfs.daemons.snapshot_access import Opened, open_snapshot
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, HoldingClient
 from qunfs.host import mounts
@@ -80,14 +83,40 @@ class NfsRequest:
     portmapper: str | None
     grace_seconds: float
     metrics: str | None = None
+    snapshot: str | None = None
 
 
 def serve(request: NfsRequest) -> None:
     """Until SIGTERM or SIGINT.  Raises LocalError."""
-    access = Access(request.exports, load_key(request.cluster.directory))
+    key = load_key(request.cluster.directory)
     with client_daemon(request.cluster, Announcer(None)) as throttle:
         raise_descriptor_limit()
-        trio.run(_run, request, access, throttle)
+        if request.snapshot is None:
+            trio.run(_run, request, Access(request.exports, key), throttle)
+        else:
+            trio.run(_run_snapshot, request, request.snapshot, key, throttle)
+
+
+async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Throttle) -> None:
+    """Serve a snapshot, without locks.  Ids are the same in all snapshots, so each has its own key for handles."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(stop_on_signals, nursery.cancel_scope, "stopping")
+        nursery.start_soon(tell_counts, throttle)
+        async with open_snapshot(request.cluster, request.client, name) as opened:
+            log.info("showing snapshot %s", opened.snapshot)
+            access = Access(request.exports.read_only(), blake3(opened.snapshot.listing.name, key=key).digest())
+            with contextlib.closing(ContentStore(opened.folder)) as store:
+                async with store.serving(), replicating(opened.access, opened.folder) as replication:
+                    data, own = (
+                        FileData(opened.service, store, None, replication),
+                        Credentials(os.getuid(), os.getgid()),
+                    )
+                    server = NfsServer(opened.service, access, data, own, _bounds())
+                    await _serve(replace(request, contents=opened.folder), server, partial(_tend_snapshot, opened))
+
+
+async def _tend_snapshot(opened: Opened, record: mounts.MountRecord) -> None:
+    await opened.keep_record(replace(record, nfs_clients=[]))
 
 
 async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
@@ -116,7 +145,7 @@ async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
                 callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
                 manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
-                await _serve(request, core, server, blocks)
+                await _serve(request, server, partial(_tend, request, core, server, blocks))
 
 
 def _bounds() -> Bounds:
@@ -145,7 +174,25 @@ async def _contents(request: NfsRequest) -> ContentStore:
         await trio.sleep(_STANDBY_LOOK_S)
 
 
-async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None) -> None:
+async def _tend(
+    request: NfsRequest, core: HoldingClient, server: NfsServer, blocks: BlockClient | None, record: mounts.MountRecord
+) -> None:
+    """Keep the record and the contents folder of a server of the live files."""
+
+    def own() -> mounts.MountRecord:
+        return replace(
+            record, nfs_clients=server.connections.clients(), statistics={REFUSED: core.holder.sender.refused}
+        )
+
+    core.yield_to(server.connections.fileno())
+    if blocks is not None:
+        blocks.yield_to(server.connections.fileno())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_folder_clean, core, request.contents)
+        await keep_record(request.cluster, core, own, blocks, request.metrics)
+
+
+async def _serve(request: NfsRequest, server: NfsServer, tend: Callable[[mounts.MountRecord], Awaitable[None]]) -> None:
     await _warn(request, server)
     with listen(request.host, request.port) as listener:
         host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
@@ -153,27 +200,17 @@ async def _serve(request: NfsRequest, core: HoldingClient, server: NfsServer, bl
         record = mounts.MountRecord(
             os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
         )
-        core.yield_to(server.connections.fileno())
-        if blocks is not None:
-            blocks.yield_to(server.connections.fileno())
         garbage_collection.collect_rarely()
         async with trio.open_nursery() as nursery:
             if request.portmapper:
                 await nursery.start(server.advertise, request.host, port, request.portmapper == "serve")
                 log.info("locks are for other machines: a mount on this one needs nolock (docs/guides/nfs.md)")
-            nursery.start_soon(
-                keep_record,
-                request.cluster,
-                core,
-                lambda: replace(
-                    record, nfs_clients=server.connections.clients(), statistics={REFUSED: core.holder.sender.refused}
-                ),
-                blocks,
-                request.metrics,
-            )
-            nursery.start_soon(keep_folder_clean, core, request.contents)
+            nursery.start_soon(tend, record)
             log.info("serving %s as %s, contents in %s", url, request.client, request.contents)
-            print(mount_command(request.exports, request.host, port, bool(request.portmapper)), flush=True)
+            print(
+                mount_command(request.exports, request.host, port, bool(request.portmapper) and not request.snapshot),
+                flush=True,
+            )
             tell_ready(f"serving {url}")
             await server.serve(listener)
 

@@ -1,4 +1,4 @@
-"""The process that waits for gc and scrub to be due.
+"""The process that waits for gc, scrub and snapshots to be due.
 
 It has no connections.  For each look at a job's record it starts a child, which also does the job.  So memory goes back
 after each run, and each goes by the newest cluster.toml.
@@ -20,12 +20,15 @@ from typing import Final
 from qunfs import cluster
 from qunfs.block_server import priority
 from qunfs.cluster import Cluster
+from qunfs.cluster.file import stamp_of
 from qunfs.host import processes, whereabouts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.notifying import tell_ready
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.protocol.model.errors import LocalError
-from qunfs.upkeep.schedule import JOBS, Record, minute_or, period_s
+from qunfs.snapshots.schedule import JOB as SNAPSHOT
+from qunfs.snapshots.schedule import period_of
+from qunfs.upkeep.schedule import JOBS, Record, minute_or
 
 log = logging.getLogger("qunfs.upkeep")
 
@@ -43,7 +46,7 @@ class _Job:
 
     def __init__(self, loaded: Cluster, client: str, name: str) -> None:
         self._run_directory, self._client, self.name = loaded.run_directory, client, name
-        self.every_s = period_s(loaded, name)
+        self.every_s, self._seen = period_of(loaded, name), loaded.stamp
         self.record = Record(int(time.time()))
         self.is_stuck = False
         """Whether the last look failed.  The record cannot tell of that."""
@@ -58,11 +61,25 @@ class _Job:
             wait_s = min(max(ahead_s, minute_or(self.every_s) / 4), self.every_s, _LOOK_MAX_S)
 
     def _sleep(self, wait_s: float) -> None:
-        while wait_s > 0:
-            time.sleep(min(wait_s, _QUOTA_LOOK_S))
-            wait_s -= _QUOTA_LOOK_S
-            if self._has_quotas_to_watch():
+        step_s = _TICK_S if self.name == SNAPSHOT else _QUOTA_LOOK_S
+        while wait_s > 0 or (self.name == SNAPSHOT and math.isinf(self.every_s)):
+            time.sleep(min(wait_s, step_s) if wait_s > 0 else step_s)
+            wait_s -= step_s
+            if self._has_quotas_to_watch() or self._has_new_schedule():
                 return
+
+    def _has_new_schedule(self) -> bool:
+        """Return whether cluster.toml has changed and has a schedule of snapshots, or had one."""
+        if self.name == SNAPSHOT:
+            with suppress(LocalError, OSError):
+                directory = whereabouts.now(self._run_directory).parent
+                if (stamp := stamp_of((directory / cluster.FILE_NAME).stat())) != self._seen:
+                    self._seen, before_s = stamp, self.every_s
+                    self.every_s = period_of(cluster.load(directory), SNAPSHOT)
+                    if math.isinf(before_s):
+                        self.record = Record(int(time.time()))
+                    return math.isfinite(min(before_s, self.every_s))
+        return False
 
     def _has_quotas_to_watch(self) -> bool:
         if self.name == "gc" and not self.is_stuck and math.isfinite(self.every_s):
@@ -95,7 +112,7 @@ def keep(loaded: Cluster, client: str, metrics: str | None, with_replicas: bool 
     log_to_standard_error()
     priority.lower_process()
     whereabouts.hold(loaded.run_directory)
-    jobs = [_Job(loaded, client, name) for name in JOBS]
+    jobs = [_Job(loaded, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.metrics import upkeep
 

@@ -1,4 +1,4 @@
-"""One look at the record of gc or scrub, and the run if it is due.  It prints period and record for its parent."""
+"""One look at a job of upkeep, and the run if it is due.  It prints period and record for its parent."""
 
 import json
 import logging
@@ -16,15 +16,18 @@ import trio
 from qunfs import cluster
 from qunfs.admin import lost_bytes
 from qunfs.admin.asking import answers_of
+from qunfs.admin.block_news import BlockNews
 from qunfs.admin.cluster_status import ClusterStatus
-from qunfs.admin.contents import post_scrub, surveying
+from qunfs.admin.contents import post_collected, post_scrub, surveying
 from qunfs.admin.credentials import superuser_of
 from qunfs.admin.litter import litter_lines
+from qunfs.admin.snapshots import open_catalog
 from qunfs.admin.superuser import run_as
 from qunfs.base.exception_groups import main_error
 from qunfs.base.system_errors import is_expected
 from qunfs.base.words import counted, in_words, size
 from qunfs.block_server.supervisor import end_with
+from qunfs.blocks.lanes import SILENT_S
 from qunfs.cluster import Cluster, taken
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
@@ -36,14 +39,20 @@ from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
+from qunfs.protocol.client.passes import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.histories import PATIENCE_S
 from qunfs.scan.walk import SUPERUSER, replies
+from qunfs.snapshots import schedule
+from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.schedule import period_of
+from qunfs.snapshots.scrubbing import scrub_all
+from qunfs.snapshots.taking import Taken, Taker
 from qunfs.upkeep import records
 from qunfs.upkeep.collecting import collect
-from qunfs.upkeep.schedule import Record, period_s
-from qunfs.upkeep.scrubbing import Scrub
+from qunfs.upkeep.holders import left_out_lines
+from qunfs.upkeep.schedule import Record
 from qunfs.upkeep.shortage import Shortage, ask_for_shortage
 from qunfs.upkeep.survey import Survey
 
@@ -56,12 +65,14 @@ T = TypeVar("T")
 
 def look(loaded: Cluster, client: str, job: str) -> Record:
     """The record as it is afterwards.  Raises QunfsError, in groups too, when that cannot be read or written."""
-    every_s = period_s(loaded, job)
+    every_s = period_of(loaded, job)
     if math.isinf(every_s):
         return Record(int(time.time()))
     superuser_of(loaded, client, changes=True)
+    if job == schedule.JOB:
+        return _look_at_snapshots(loaded, client, every_s)
     shortage = trio.run(ask_for_shortage, loaded, client) if job == "gc" else Shortage()
-    if any(shortage):
+    if any(shortage) or (job == "scrub" and _has_losses(loaded, client)):
         every_s = _with_registers(loaded, client, lambda registers: records.current(registers, job, client)).hurried(
             every_s
         )
@@ -94,6 +105,42 @@ def look(loaded: Cluster, client: str, job: str) -> Record:
     return _with_registers(loaded, client, lambda registers: records.note_end(registers, job, client, began, trouble))
 
 
+def _has_losses(loaded: Cluster, client: str) -> bool:
+    news = BlockNews(loaded)
+    trio.run(news.ask, client, SILENT_S)
+    return any(news.losses.values())
+
+
+def _look_at_snapshots(loaded: Cluster, client: str, every_s: float) -> Record:
+    """Take a snapshot if one is due.  The catalog is the record, since any admin client can write a register."""
+
+    async def list_own() -> list[Snapshot]:
+        async with open_catalog(loaded, client, _WAIT_S) as catalog:
+            return await catalog.snapshots(loaded.client(client).index)
+
+    async def work(core: QuClient, _: MetadataService) -> Taken:
+        async with surveying(core, client, lambda _: None) as survey:
+            return await Taker(survey).take(keep_s)
+
+    own, began = trio.run(list_own), time.time()
+    last_s = own[-1].listing.at_ns / 1e9 // every_s * every_s if own else schedule.changed_at(loaded)
+    record = Record(int(last_s), int(began), has_run=bool(own))
+    if not (keep_s := schedule.due_keep_s(loaded, own, began)):
+        return record
+    try:
+        done = run_as(loaded, client, _WAIT_S, lambda _: None, work, View.START)
+    except Exception as error:
+        log.warning("snapshot failed: %s", trouble := _cause(error))
+        return record.after(began, time.time(), trouble)
+    if done is None:
+        raise LocalError("it was interrupted")
+    log.info("snapshot %s: %s", done.snapshot, counted(done.snapshot.head.files, "file"))
+    for line in (*left_out_lines(done.left_out), *done.snapshot.head.flaws()):
+        log.warning("snapshot %s: %s", done.snapshot.id, line)
+    record = record.after(began, time.time(), "")
+    return record._replace(since=int(done.snapshot.listing.at_ns / 1e9 // every_s * every_s))
+
+
 async def _require_same_file(core: QuClient) -> None:
     """With an older file a run could ignore a longer grace, and with a newer one a commit could outlast a shorter."""
     status = ClusterStatus(core.cluster, await answers_of(core, range(core.cluster.n), PATIENCE_S))
@@ -122,6 +169,8 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
     times = survey.core.cluster.times
     grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
     done = await collect(survey, int(grace_s * 1e9))
+    client = next(one.name for one in survey.core.cluster.clients if one.index == survey.core.index)
+    await post_collected(survey.core.cluster, client, done)
     if time.time() // times.gc_every_s != last.since // times.gc_every_s:  # A shortage makes runs far more frequent.
         await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
@@ -132,7 +181,7 @@ async def _collect(survey: Survey, shortage: Shortage, last: Record) -> str:
 
 
 async def _scrub(survey: Survey, client: str) -> str:
-    done = await Scrub(survey).run()
+    done = await scrub_all(survey)
     await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
     log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
     return done.undone()
@@ -163,7 +212,7 @@ def main(directory: str, client: str, job: str, parent: str) -> int:
     log_to_standard_error()
     try:
         loaded = taken.checked(cluster.load(directory))
-        print(json.dumps([period_s(loaded, job), look(loaded, client, job)]))
+        print(json.dumps([period_of(loaded, job), look(loaded, client, job)]))
     except Exception as error:
         log.error("%s is postponed: %s", job, _cause(error))
         return 1

@@ -3,15 +3,18 @@
 Each reading has a number, so that it shows which of two objects was read later.
 """
 
-from collections.abc import Sequence
+import secrets
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from qunfs.nfs.types import fattr3
-from qunfs.objects.codes import COOKIE_MAX, REPLICATED
+from qunfs.objects.codes import COOKIE_MAX, REPLICATED, ftype3
 from qunfs.objects.directory import is_dot, parse_name
-from qunfs.objects.ids import ROOT, is_directory, is_valid
+from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
-from qunfs.objects.state import Attributes, DirectoryHeader, Entry
+from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
 from qunfs.scan.namespace_database import Book, State
 
 _SCHEMA: Final = (
@@ -19,30 +22,40 @@ _SCHEMA: Final = (
     "CREATE TABLE xattr (id INTEGER, name BLOB, value BLOB, PRIMARY KEY (id, name)) WITHOUT ROWID",
     "CREATE TABLE tree (id INTEGER PRIMARY KEY, dir INTEGER, name BLOB, depth INTEGER)",
     "CREATE INDEX level ON tree (depth)",
+    "CREATE TABLE chosen (id INTEGER PRIMARY KEY)",
 )
 _NAMED: Final = """
-FROM tree t JOIN entry e ON e.dir = t.id JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
+FROM tree t CROSS JOIN entry e ON e.dir = t.id CROSS JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
 """
 _CHILDREN: Final = f"""
 INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND o.parent = e.dir AND t.depth = ?
 ORDER BY e.name
 """
 _STRAYS: Final = f"""
-INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, -1 {_NAMED} AND o.id NOT IN (SELECT id FROM tree)
-ORDER BY o.parent != e.dir, e.dir, e.name
+INSERT OR IGNORE INTO tree SELECT e.obj, e.dir, e.name, ? {_NAMED} AND t.depth >= ? ORDER BY e.dir, e.name
 """
 _COOKIE_END: Final = COOKIE_MAX >> 1
 """No directory comes that far; so there is room for others behind."""
 
-_MISCOUNTED: Final = """
-SELECT o.id, o.ctime, c.reading FROM object o JOIN copied c USING (id) LEFT JOIN entry e ON e.obj = o.id
-WHERE o.state = 1 AND o.id != ? GROUP BY o.id
+NEW_DIRECTORIES_MAX: Final = 1024
+"""Each reading enters at most so many directories that the census lacks.  Else a user could make them for ever."""
+ASIDE: Final = b".moved-during-snapshot"
+_DIRECTORY: Final = int(ftype3.NF3DIR)
+_TOGETHER: Final = 1024
+
+EVERYTHING: Final = "SELECT id FROM object WHERE state = 1"
+DIRECTORIES: Final = f"{EVERYTHING} AND directory"
+NAMELESS: Final = f"""
+SELECT id FROM object o WHERE state = 1 AND id != {ROOT}
+AND NOT EXISTS (SELECT 1 FROM entry e CROSS JOIN tree t ON t.id = e.dir WHERE e.obj = o.id)
+"""
+"""No name in the tree leads to these objects.  This holds after :meth:`Copy.plant`."""
+MISCOUNTED: Final = f"""
+SELECT o.id FROM object o LEFT JOIN entry e ON e.obj = o.id WHERE o.state = 1 AND o.id != {ROOT} GROUP BY o.id
 HAVING count(e.obj) != CASE WHEN o.directory THEN 1 ELSE o.nlink END OR max(o.directory AND o.parent != e.dir)
 """
-_HASTY: Final = """
-SELECT DISTINCT e.dir FROM object o JOIN copied gone USING (id) JOIN entry e ON e.obj = o.id
-JOIN copied named ON named.id = e.dir WHERE o.state IN (2, 3) AND gone.reading >= named.reading
-"""
+"""The names of these objects are not as they say."""
+_NAMES_OF: Final = "SELECT e.dir, e.name, e.obj FROM object o CROSS JOIN entry e ON e.obj = o.id WHERE o.state = ?"
 
 
 def _can_be(name: bytes, entry: Entry) -> bool:
@@ -70,8 +83,27 @@ class Copy(Book):
     def __init__(self, n: int) -> None:
         super().__init__(n)
         self.reading = 0
+        self.has_census = False
+        self._entered: Counter[int] = Counter()
+        """So many directories that the census lacks were entered in each reading."""
         for statement in _SCHEMA:
             self._db.execute(statement)
+
+    def pending(self, directories: bool, most: int) -> list[tuple[int, int]]:
+        """Return objects that are to be read, less the new directories that this reading has no patience for."""
+        if not (directories and self.has_census):
+            return super().pending(directories, most)
+        query = "SELECT id, via FROM object WHERE state = 0 AND directory = 1 AND (id = ? OR id IN listed) = ?"
+        query += " ORDER BY residue LIMIT ?"
+        if found := self.rows(query, ROOT, True, most):
+            return found
+        found = self.rows(query, ROOT, False, min(most, NEW_DIRECTORIES_MAX - self._entered[self.reading]))
+        self._entered[self.reading] += len(found)
+        return found
+
+    def has_pending(self) -> bool:
+        """Return whether any directory is still to be read."""
+        return bool(super().pending(True, 1))
 
     # ---- what was seen
 
@@ -137,39 +169,90 @@ class Copy(Book):
         if is_directory(obj):
             self.forget_directory(obj)
 
-    def seen_after(self, obj: int, most: int) -> list[tuple[int, int | None]]:
-        """The next objects that are there, with the ctime that they had."""
-        return self.rows("SELECT id, ctime FROM object WHERE state = 1 AND id > ? ORDER BY id LIMIT ?", obj, most)
+    def choose(self, *queries: str) -> int:
+        """Choose the objects that some queries give, for :meth:`chosen`.  Return how many they are."""
+        self._db.execute("DELETE FROM chosen")
+        return sum(self._db.execute(f"INSERT OR IGNORE INTO chosen {query}").rowcount for query in queries)
+
+    def chosen(self, together: int) -> Iterator[list[tuple[int, int | None]]]:
+        """Yield pages of the chosen objects, with the ctime that they had."""
+        query, after = "SELECT id, ctime FROM chosen JOIN object USING (id) WHERE id > ? ORDER BY id LIMIT ?", 0
+        while page := self.rows(query, after, together):
+            after = page[-1][0]
+            yield page
 
     # ---- what does not agree
 
-    def miscounted(self, first: int) -> tuple[set[int], list[tuple[int, int | None]]]:
-        """Objects whose names are not as they say, and the directories of these names, if read since a reading.
+    def names_of(self, state: State) -> list[tuple[int, bytes, int]]:
+        """Return directory, name and id of each entry whose object is in this state."""
+        return self.rows(_NAMES_OF, state)
 
-        The others, with their ctimes, are apart: when nobody has changed those, they are faults.
-        """
-        fresh: set[int] = set()
-        old: list[tuple[int, int | None]] = []
-        for obj, ctime, reading in self.rows(_MISCOUNTED, ROOT):
-            if reading < first:
-                old.append((obj, ctime))
-                continue
-            fresh.add(obj)
-            fresh.update(where for (where,) in self.rows("SELECT DISTINCT dir FROM entry WHERE obj = ?", obj))
-        return fresh, old
+    def rebind(self, where: int, name: bytes, entry: Entry | None) -> None:
+        """Record what one name is bound to by now.  The directory need not agree with itself any more."""
+        self._db.execute("DELETE FROM entry WHERE dir = ? AND name = ?", (where, name))
+        self.take_entries(where, ROOT, [] if entry is None else [(name, entry)])
+        self.doubt(where)
 
-    def named_before_gone(self) -> list[int]:
-        """Directories that were read before something went away that they name."""
-        return [where for (where,) in self.rows(_HASTY)]
+    def excuse(self, first: int) -> None:
+        """Doubt the miscounted objects that have changed since a reading.  They are at work, and no faults."""
+        recent = "SELECT id FROM copied WHERE reading >= ?"
+        self._db.execute(f"UPDATE object SET ctime = NULL WHERE id IN ({recent}) AND id IN ({MISCOUNTED})", (first,))
 
     # ---- the tree
 
-    def plant(self) -> None:
-        """Find the directories that names lead to from the root, each by one name: that in its parent, if it can be."""
+    def plant(self, top: int = ROOT) -> None:
+        """Find the directories that names lead to from a top, each by one name: that in its parent, if it can be."""
         self._db.execute("DELETE FROM tree")
-        self._db.execute("INSERT INTO tree VALUES (?, ?, x'', 0)", (ROOT, ROOT))
-        depth = 0
-        while self._db.execute(_CHILDREN, (depth + 1, depth)).rowcount:
-            depth += 1
-        while self._db.execute(_STRAYS).rowcount:  # none in a sound namespace
-            pass
+        self._graft(top, top, b"")
+
+    def _graft(self, obj: int, where: int, name: bytes) -> None:
+        """Add a directory to the tree, with all that it leads to."""
+        first = depth = self.number("SELECT coalesce(max(depth) + 1, 0) FROM tree")
+        self._db.execute("INSERT INTO tree VALUES (?, ?, ?, ?)", (obj, where, name, depth))
+        while True:
+            while self._db.execute(_CHILDREN, (depth + 1, depth)).rowcount:
+                depth += 1
+            if not self._db.execute(_STRAYS, (depth + 1, first)).rowcount:  # A namespace at rest has none.
+                return
+            first = depth = depth + 1
+
+    def set_aside(self) -> int:
+        """Give the nameless objects names in a new directory for root alone.  Return how many got one."""
+        self.plant()
+        if not self.choose(NAMELESS):
+            return 0
+        aside, count = self._make_aside(), 0
+        for page in self.chosen(_TOGETHER):
+            for obj, _ in page:
+                if (top := self._nameless_top(obj)) is None:
+                    continue
+                kind = self.number("SELECT type FROM object WHERE id = ?", top)
+                self.rebind(aside, b"%016x" % top, Entry(top, kind, 0))
+                self.doubt(top)
+                if is_directory(top):
+                    self._graft(top, aside, b"%016x" % top)
+                count += 1
+        return count
+
+    def _make_aside(self) -> int:
+        obj, name, now = new_id(0, self._n, True, secrets.randbits), ASIDE, time.time_ns()
+        if self.rows("SELECT 1 FROM entry WHERE dir = ? AND name = ?", ROOT, name):
+            name += b".%x" % obj
+        self.rebind(ROOT, name, Entry(obj, _DIRECTORY, 0))
+        attributes = Attributes(_DIRECTORY, 0o700, 2, 0, 0, DIRECTORY_BYTES, (0, 0), now, now, now, b"", 0)
+        self.take_directory(obj, attributes, DirectoryHeader(ROOT), True)
+        self._graft(obj, ROOT, name)
+        return obj
+
+    def _nameless_top(self, obj: int) -> int | None:
+        """Follow names upwards, to their end or once round a circle.  Return None if they lead into the tree."""
+        seen = set()
+        while obj not in seen:
+            seen.add(obj)
+            above = self.rows("SELECT dir, dir IN (SELECT id FROM tree) FROM entry WHERE obj = ? ORDER BY 2 DESC", obj)
+            if not above:
+                break
+            obj, is_in_tree = above[0]
+            if is_in_tree:
+                return None
+        return obj

@@ -11,10 +11,12 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.dump.copy import Copy
+from qunfs.dump.copy import EVERYTHING, Copy
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import Entry
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.scan.namespace_database import State
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
@@ -104,17 +106,35 @@ class Reader(Walk):
             else:
                 self._copy.take_xattr(one.obj, one.name, reply.result)
 
-    async def refresh(self) -> int:
-        """Read again what has changed since it was read; how many objects those were."""
+    async def alone(self, obj: int) -> None:
+        """Read an object without what it names."""
+        self._copy.add([obj], via=ROOT)
+        await self._read_items([obj], self._copy.take_file)
+
+    async def refresh(self, *queries: str) -> int:
+        """Read again what has changed since it was read, of what some queries give or else of all.  Return how many."""
         self._copy.reading += 1
-        after = changed = looked = 0
-        while page := self._copy.seen_after(after, _OF_A_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):
-            after = page[-1][0]
+        self._copy.choose(*queries or [EVERYTHING])
+        changed = looked = 0
+        for page in self._copy.chosen(_OF_A_QUORUM * min(self._n, _MESSAGES_AT_ONCE)):
             changed += await self.compare(page)
             looked += len(page)
             self._on_progress(f"looking whether anything has changed: {looked} objects")
         await self.from_root()
         return changed
+
+    async def follow_names(self) -> bool:
+        """Look up again the names whose objects are gone.  Return whether any has another one now."""
+        names, has_moved_on = self._copy.names_of(State.ABSENT), False
+        for start in range(0, len(names), _TOGETHER):
+            some = names[start : start + _TOGETHER]
+            calls = [query_call(SUPERUSER, "dir.find", where, name) for where, name, _ in some]
+            for (where, name, obj), reply in zip(some, await replies(self._core, calls), strict=True):
+                if reply is not None and not (reply.ok and reply.result[0] == obj):
+                    self._copy.rebind(where, name, Entry(reply.result[0], reply.result[1], 0) if reply.ok else None)
+                    has_moved_on |= reply.ok
+        await self.from_root()
+        return has_moved_on
 
     async def compare(self, seen: Sequence[tuple[int, int | None]]) -> int:
         """Have objects read again that no longer have this ctime; how many."""

@@ -1,28 +1,26 @@
-"""A whole tree from a namespace that never stands still.
+"""Dumps and snapshots get a whole tree from this one walk, which ends whatever others do meanwhile.
 
-Objects are then as they were at moments of their own, all within one round; so what they say of each other is compared.
-An operation that gives or takes names changes the ctime of what it names: where link counts, parents and names do not
-agree, and one of these objects was read anew in this round, part of an operation may have been seen, and they are read
-again.  What does not agree though nobody has changed it is a fault of the namespace, which waiting does not mend.
-
-What was moved each time before its new directory was read would be in no directory: all replicas are asked for lists of
-their objects, and what is on these must have a name in the end, be gone, or stand still without one.
+If nothing changes for one round of comparing, the tree is of one moment.  Otherwise each object is as it was at a
+moment of its own.  A walk by names misses what is moved into a directory that it has passed, so a census lists all
+objects first.  An operation that gives or takes a name changes the ctime of the object and of the directory.  So
+where names and objects do not agree, what has changed is read again, a few times.  What then still has no name is set
+aside.
 """
 
 from collections.abc import Callable
 from typing import Final
 
-from qunfs.dump.copy import Copy
+import trio
+
+from qunfs.dump.copy import DIRECTORIES, MISCOUNTED, NAMELESS, Copy
 from qunfs.dump.reading import Reader
-from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.census import Census, Replicas
-from qunfs.scan.walk import generation
+from qunfs.scan.namespace_database import State
 
-ROUNDS_MAX: Final = 16
-_LOOKS_MAX: Final = 16
-"""How often what does not agree is read again within a round: each takes little time, in which little happens."""
+ROUNDS_MAX: Final = 8
+"""So often the directories are read again, and so often a name is followed to its next file."""
 
 
 class Settling:
@@ -30,47 +28,64 @@ class Settling:
 
     def __init__(
         self,
-        core: QueryUpdate,
+        core: QueryUpdate,  # noqa: ARG002 - released programs give it
         replicas: Replicas,
         quorums: QuorumSystem,
         copy: Copy,
         reader: Reader,
         on_progress: Callable[[str], None],
     ) -> None:
-        self._core, self._copy, self._reader, self._on_progress = core, copy, reader, on_progress
+        self._copy, self._reader = copy, reader
         self._census = Census(replicas, quorums, on_progress)
+        self.set_aside = 0
+        """So many objects had no name in the end."""
 
     @property
     def litter(self) -> dict[int, int]:
         """By a client's number, how many objects it has littered at least."""
         return self._census.litter.by_client()
 
-    async def run(self) -> None:
-        """Raises LocalError when it does not come to that."""
-        await self._census.take(self._copy.note_listed)
-        for _ in range(ROUNDS_MAX):
-            moved = await generation(self._core)
-            await self._reader.refresh()
-            first = self._copy.reading
-            await self._reader.from_ids(self._copy.unreached())
-            # directories that get other parents could make a circle of what was seen at different moments
-            if await self._agree(first) and await generation(self._core) == moved:
-                return
-            self._on_progress("names were moved meanwhile: reading again")
-        raise LocalError(
-            "names are moved from directory to directory all the time: stop what does that, or unmount (qunfs umount)"
-        )
-
-    async def _agree(self, first: int) -> bool:
-        """Whether all that was read agrees, or is a fault; ``first``: the reading with which this round began."""
-        for _ in range(_LOOKS_MAX):
-            fresh, old = self._copy.miscounted(first)
-            changed = await self._reader.compare(old)
-            hasty = self._copy.named_before_gone()
-            if not fresh and not changed and not hasty:
-                return True
-            for obj in {*fresh, *hasty}:
-                self._copy.again(obj)
-            self._copy.reading += 1
-            await self._reader.from_root()
+    async def run(self, still_s: float | None = None) -> bool:
+        """Read the tree, and return whether it is of one moment.  Such a moment is awaited for ``still_s`` seconds."""
+        copy, reader = self._copy, self._reader
+        await self._census.take(copy.note_listed)
+        copy.has_census = True
+        await reader.from_root()
+        if still_s is not None and await self._stands_still(trio.current_time() + still_s):
+            return True
+        await reader.from_ids(copy.unreached())
+        await self._agree()
+        for where, name, _ in copy.names_of(State.PENDING):  # These were made after the census.
+            copy.rebind(where, name, None)
+        self.set_aside = copy.set_aside()
         return False
+
+    async def _stands_still(self, until: float) -> bool:
+        while await self._reads_more():
+            if trio.current_time() >= until:
+                return False
+        return True
+
+    async def _reads_more(self, *queries: str) -> bool:
+        """Read what has changed and what has been put off, and return whether there was any."""
+        has_pending = self._copy.has_pending()
+        return bool(await self._reader.refresh(*queries)) or has_pending
+
+    async def _agree(self) -> None:
+        """Read on until names and objects agree.  What disagrees although it stands still is a fault."""
+        copy, reader = self._copy, self._reader
+        for _ in range(ROUNDS_MAX):
+            await self._follow_names()
+            if not copy.choose(NAMELESS, MISCOUNTED) or not await self._reads_more(NAMELESS, MISCOUNTED, DIRECTORIES):
+                return
+        last = copy.reading
+        copy.plant()
+        await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these are simply removed by now.
+        await self._follow_names()
+        copy.excuse(last)
+
+    async def _follow_names(self) -> None:
+        for _ in range(ROUNDS_MAX):
+            if not await self._reader.follow_names():
+                break
+        self._copy.plant()

@@ -6,8 +6,6 @@ from datetime import UTC, datetime
 from typing import BinaryIO, Final
 from uuid import uuid4
 
-import trio
-
 from qunfs.dump.copy import Copy
 from qunfs.dump.lines import Header
 from qunfs.dump.reading import Reader
@@ -34,23 +32,19 @@ class Dump:
 
     async def write(self, file: BinaryIO) -> Written:
         """Write it to a file.  Raises OSError, and LocalError when there is no whole tree to be had."""
-        n = self.quorums.n
-        with Copy(n) as copy:
-            reader = Reader(self.core, copy, n, self.on_progress)
-            await reader.from_root()
-            moment = await self._stands_still(reader)
+        with Copy(self.quorums.n) as copy:
+            reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
             settling = Settling(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
-            if not moment:
-                await settling.run()
-            made = datetime.now(UTC).isoformat(timespec="seconds")
-            header = Header(uuid4().bytes, made, self.key_fingerprint if copy.has_roots() else None)
-            written = await Writer(copy, file, self.on_progress, moment).write(header)
-            written.litter = settling.litter
+            moment = await settling.run(self.still_s)
+            written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
+            written.litter, written.set_aside = settling.litter, settling.set_aside
             return written
 
-    async def _stands_still(self, reader: Reader) -> bool:
-        until = trio.current_time() + self.still_s
-        while await reader.refresh():
-            if trio.current_time() >= until:
-                return False
-        return True
+
+async def write_copy(
+    copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
+) -> Written:
+    """Write what has been read as a new dump."""
+    made = datetime.now(UTC).isoformat(timespec="seconds")
+    header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None)
+    return await Writer(copy, file, on_progress, moment).write(header)

@@ -24,7 +24,7 @@ _PAGE: Final = 1024
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 
 _NAMES: Final = """
-SELECT e.name, e.obj, e.type, e.cookie, c.attributes, c.target, t.dir, t.name,
+SELECT e.name, e.obj, e.type, e.cookie, c.attributes, c.target, t.dir, t.name, o.ctime IS NULL,
     (SELECT count(*) FROM entry l JOIN tree ON tree.id = l.dir WHERE l.obj = e.obj)
 FROM entry e LEFT JOIN object o ON o.id = e.obj AND o.state = 1 LEFT JOIN copied c ON c.id = o.id
     LEFT JOIN tree t ON t.id = e.obj
@@ -54,38 +54,31 @@ class Written:
     left_out: int = 0
     mended: int = 0
     litter: dict[int, int] = field(default_factory=dict)
-    """By a client's number, how many objects it has littered at least; looked for only without a ``moment``."""
+    """By a client's number, how many objects it has littered at least."""
+    set_aside: int = 0
+    """So many objects were moved all the time, or have no name.  They are in a directory of their own."""
 
 
-class Writer:
-    """Writes a copy to a file."""
+class Lines:
+    """This turns a copy into the lines of its directories and names."""
 
-    def __init__(self, copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
-        self._copy, self._file, self._on_progress = copy, file, on_progress
+    def __init__(
+        self, copy: Copy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
+    ) -> None:
+        self._copy, self._put, self._on_progress = copy, put, on_progress
         self.written = Written(moment)
-        self._digest = sha256()
 
-    async def write(self, header: Header) -> Written:
-        """Write all of it.  Raises OSError, and LocalError when there is no root directory to begin with."""
+    async def give(self) -> Written:
+        """Put all lines.  Raises LocalError when there is no root directory to begin with."""
         if not self._copy.number("SELECT count(*) FROM object WHERE id = ? AND state = 1", ROOT):
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
         self._copy.plant()
-        self._put(header)
         after = ROOT
         while page := self._copy.rows("SELECT id, dir FROM tree WHERE id > ? ORDER BY id LIMIT ?", after, _PAGE):
             for after, parent in page:
                 await self._write_directory(after, parent)
         await self._write_directory(ROOT, ROOT)
-        done = self.written
-        self._file.write(
-            pack_line(End(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
-        )
-        return done
-
-    def _put(self, line: Line) -> None:
-        packed = pack_line(line)
-        self._digest.update(packed)
-        self._file.write(packed)
+        return self.written
 
     async def _write_directory(self, obj: int, parent: int) -> None:
         ((row, said, next_cookie, entries, ctime),) = self._copy.rows(_DIRECTORY_ROW, obj)
@@ -95,7 +88,7 @@ class Writer:
         if not (first >= FIRST_COOKIE and places == count and last < next_cookie <= COOKIE_MAX):
             next_cookie = max(last, FIRST_COOKIE) + count + 1  # names get other places, all of which are below
             self.written.mended += ctime is not None
-        self.written.mended += said != parent or (entries != count and ctime is not None)
+        self.written.mended += ctime is not None and (said != parent or entries != count)
         self._put(Directory(obj, parent, next_cookie, self._item(obj, attributes, b"")))
         self.written.directories += 1
         for name in self._names(obj):
@@ -118,14 +111,18 @@ class Writer:
     def _names(self, where: int) -> Iterator[Name]:
         """The names of a directory in the order of their cookies, which are all different."""
         before = FIRST_COOKIE - 1
-        for name, obj, kind, cookie, row, target, kept_dir, kept_name, links in self._copy.each(_NAMES, where):
-            kept = row is not None and (not is_directory(obj) or (kept_dir, kept_name) == (where, name))
-            line = self._name(where, name, max(cookie, before + 1), obj, row, target or b"", links) if kept else None
+        for name, obj, kind, cookie, row, target, *kept, is_doubted, links in self._copy.each(_NAMES, where):
+            if row is not None and is_directory(obj) and kept != [where, name]:
+                self.written.left_out += not is_doubted  # A directory that was moved meanwhile has both names.
+                continue
+            place = max(cookie, before + 1)
+            line = None if row is None else self._name(where, name, place, obj, row, target or b"", links)
             if line is None:
                 self.written.left_out += 1
                 continue
             before = line.cookie
             self.written.mended += kind != line.type
+            self.written.mended += bool(line.item and not is_doubted and unpack_attributes(row).nlink != links)
             yield line
 
     def _name(self, where: int, name: bytes, cookie: int, obj: int, row: bytes, target: bytes, links: int) -> Any:
@@ -134,16 +131,36 @@ class Writer:
             attributes = unpack_attributes(row)
             if is_directory(obj):
                 return Name(where, name, cookie, obj, _DIRECTORY, None)
-            was, attributes.nlink = attributes.nlink, links
+            attributes.nlink = links
             parse_attributes(obj, as_argument(attributes), target)
         except (Refusal, ValueError, TypeError):
             return None
         if links > 1 and self._copy.rows(_FIRST, obj) != [(where, name)]:
             return Name(where, name, cookie, obj, attributes.type, None)
         self.written.files += 1
-        self.written.mended += was != links
         return Name(where, name, cookie, obj, attributes.type, self._item(obj, attributes, target))
 
     def _item(self, obj: int, attributes: Attributes, target: bytes) -> Item:
         xattrs = self._copy.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
         return Item(attributes, target, tuple(xattrs))
+
+
+class Writer:
+    """Writes a copy to a file."""
+
+    def __init__(self, copy: Copy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
+        self._file, self._lines = file, Lines(copy, self._put, on_progress, moment)
+        self.written = self._lines.written
+        self._digest = sha256()
+
+    async def write(self, header: Header) -> Written:
+        """Write all of it.  Raises OSError, and LocalError when there is no root directory to begin with."""
+        self._put(header)
+        done = await self._lines.give()
+        self._put(End(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
+        return done
+
+    def _put(self, line: Line) -> None:
+        packed = pack_line(line)
+        self._digest.update(packed)
+        self._file.write(packed)

@@ -40,6 +40,7 @@ _BLOCKS: Final[page.Table] = {
     "stored": ("blocks", "Blocks on the disk."),
     "stored_bytes": ("bytes", "Disk space of the blocks."),
     "free_bytes": ("free", "Room for more blocks, without the reserve."),
+    "losses": ("losses", "Damaged copies and lost files that wait for a scrub."),
     "capacity_bytes": ("total", "The size of the disk, without the reserve."),
 }
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from itertools import compress
 from typing import Final
 
+from qunfs.block_server.log import footprint
 from qunfs.blocks.messages import Listed
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.protocol.model.errors import LocalError
@@ -19,6 +20,9 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.upkeep.holders import left_out_lines
 from qunfs.upkeep.survey import Survey
 
+REGISTER: Final = "contents/pinned"
+NOTICE: Final = {"bytes": int}
+"""This tells status how much room only snapshots held at the last gc."""
 _WHENEVER: Final = 1 << 62
 
 
@@ -32,6 +36,10 @@ class Swept:
     waiting_bytes: int = 0
     deleted: int = 0
     deleted_bytes: int = 0
+    pinned: int = 0
+    """Only snapshots hold so many copies."""
+    pinned_bytes: int = 0
+    """They take so much of the disk."""
 
 
 @dataclass(slots=True)
@@ -44,6 +52,11 @@ class Collected:
     servers: list[Swept]
     left_out: dict[int, str] = field(default_factory=dict)
     litter: dict[int, int] = field(default_factory=dict)
+
+    def pinned_bytes(self, b: int) -> int:
+        """Return the room that only snapshots hold.  The b highest figures are cut down, since they may be lies."""
+        told = sorted(swept.pinned_bytes for swept in self.servers)
+        return sum(min(one, told[-1 - b]) for one in told)
 
     def undone(self) -> str:
         """Return what is left for the operator to do, or an empty string."""
@@ -78,7 +91,7 @@ def _require_that_no_node_returns(survey: Survey) -> None:
         )
 
 
-def _require_right_clock(now_ns: int) -> None:
+def require_right_clock(now_ns: int) -> None:
     """Refuse a server with a wrong clock.
 
     Marks by a clock that is behind, and deletions by one that is ahead, would cut the grace short.
@@ -97,7 +110,7 @@ class _Sweep:
 
     async def read_clock(self, server: int) -> None:
         usage = await self._blocks.usage(server)
-        _require_right_clock(usage.now_ns)
+        require_right_clock(usage.now_ns)
         self._began[server] = usage.now_ns
         self._total += usage.blocks
 
@@ -116,10 +129,15 @@ class _Sweep:
             (named if self._survey.inventory.is_named(listed.name) else garbage).append(listed)
         server, began = swept.server, self._began[swept.server]
         before = began - self._grace_ns if self._grace_ns else _WHENEVER
+        unmarked = [one.name for one in garbage if not 0 < one.condemned_ns < began]
+        pins = await self._blocks.pinned(server, [one.name for one in garbage])
+        swept.pinned += sum(pins)
+        swept.pinned_bytes += sum(footprint(one.size) for one in compress(garbage, pins))
+        garbage = [one for one, is_pinned in zip(garbage, pins, strict=True) if not is_pinned]
         due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
         if not self._dry_run:
             await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
-            await self._blocks.condemn(server, [one.name for one in garbage if not 0 < one.condemned_ns < began], began)
+            await self._blocks.condemn(server, unmarked, began)
             due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
         freed = sum(one.size for one in due)
         swept.named += len(named)

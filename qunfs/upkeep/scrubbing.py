@@ -49,6 +49,9 @@ class Scrubbed:
     """These are the ids and paths of the files that cannot be read in full."""
     left_out: dict[int, str] = field(default_factory=dict)
     litter: dict[int, int] = field(default_factory=dict)
+    snapshots: int = 0
+    damaged_snapshots: list[str] = field(default_factory=list)
+    """These snapshots lack blocks.  Others that share those blocks are not named."""
 
     def troubles(self) -> dict[int, str]:
         """Return the servers that may lack copies, each with the reason."""
@@ -58,6 +61,7 @@ class Scrubbed:
         """Return what is left for the operator to do, or an empty string."""
         lost = [f"{len(self.lost)} files cannot be read in full, such as {path}" for _, path in self.lost[:1]]
         short = [f"{self.short} blocks have too few copies"] * bool(self.short)
+        lost += [f"snapshots cannot be read in full, such as {name}" for name in self.damaged_snapshots[:1]]
         return "; ".join([*lost, *short, *left_out_lines(self.troubles())])
 
 
@@ -67,25 +71,31 @@ class Scrub:
     def __init__(self, survey: Survey, *, quick: bool = False, dry_run: bool = False) -> None:
         self._survey, self._holders, self._quick, self._dry_run = survey, survey.holders, quick, dry_run
         self._n, self._wanted = survey.holders.quorums.n, placing.copies(survey.holders.quorums)
-        self._done = Scrubbed([Held(server) for server in range(self._n)], left_out=survey.holders.left_out)
+        self.done = Scrubbed([Held(server) for server in range(self._n)], left_out=survey.holders.left_out)
         self._liars: set[int] = set()
 
     async def run(self) -> Scrubbed:
         """Raises LocalError when too few servers answer."""
-        inventory, done, seen = self._survey.inventory, self._done, 0
+        inventory, done, seen = self._survey.inventory, self.done, 0
         await self._survey.find_blocks()
         done.files, done.local_files = inventory.count("root"), inventory.count("local")
         done.blocks, done.litter = inventory.blocks(), self._survey.litter
         for page in inventory.names(NAMES_MAX):
-            names = await self._doubtful(page) if self._quick else page
-            for start in range(0, len(names), READ_TOGETHER):
-                await self._scrub(names[start : start + READ_TOGETHER])
-                self._survey.progress("blocks", seen + start, done.blocks)
+            await self.check(page, seen, done.blocks)
             seen += len(page)
             self._survey.progress("blocks", seen, done.blocks)
         hurt = await self._survey.hurt(FINDINGS_MAX)
         done.lost = sorted(zip(hurt, await self._survey.paths(hurt), strict=True), key=lambda file: file[1])
         return done
+
+    async def check(self, page: Sequence[bytes], seen: int = 0, total: int = 0) -> set[bytes]:
+        """Count and mend the copies of some blocks, and return those that are lost.  The numbers are for progress."""
+        names, lost = await self._doubtful(page) if self._quick else page, set()
+        for start in range(0, len(names), READ_TOGETHER):
+            lost |= await self._scrub(names[start : start + READ_TOGETHER])
+            if total:
+                self._survey.progress("blocks", seen + start, total)
+        return lost
 
     async def _doubtful(self, names: Sequence[bytes]) -> list[bytes]:
         doubtful = []
@@ -93,12 +103,12 @@ class Scrub:
             is_there = len(copies.servers) > self._holders.quorums.b
             if is_there and (self._dry_run or not self._takers(copies)):
                 self._count(copies)
-                self._done.short += self._lacks(copies) > 0
+                self.done.short += self._lacks(copies) > 0
             else:
                 doubtful.append(copies.name)
         return doubtful
 
-    async def _scrub(self, names: Sequence[bytes]) -> None:
+    async def _scrub(self, names: Sequence[bytes]) -> set[bytes]:
         found = await self._holders.read(names)
         self._note_liars()
         sound = []
@@ -110,15 +120,16 @@ class Scrub:
                 self._survey.inventory.take_lost(copies.name)
         short = [copies for copies in sound if self._lacks(copies) > 0]
         if not self._dry_run:
-            await self._mend(sound)
-        self._done.mended += sum(self._lacks(copies) <= 0 for copies in short)
-        self._done.short += sum(self._lacks(copies) > 0 for copies in sound)
+            await self.mend(sound)
+        self.done.mended += sum(self._lacks(copies) <= 0 for copies in short)
+        self.done.short += sum(self._lacks(copies) > 0 for copies in sound)
+        return set(names) - {copies.name for copies in sound}
 
     def _note_liars(self) -> None:
         for finding in self._holders.blocks.findings():
             if finding.proof:
                 self._liars.add(finding.server)
-                self._done.servers[finding.server].trouble = f"it lies: {finding.text}"
+                self.done.servers[finding.server].trouble = f"it lies: {finding.text}"
 
     def _is_sound(self, copies: Copies) -> bool:
         if copies.sealed is None:
@@ -131,9 +142,9 @@ class Scrub:
 
     def _count(self, copies: Copies) -> None:
         for server in copies.servers:
-            self._done.servers[server].good += 1
+            self.done.servers[server].good += 1
         for server in placing.preference(copies.name, self._n)[: self._wanted]:
-            self._done.servers[server].lacking += server not in copies.servers
+            self.done.servers[server].lacking += server not in copies.servers
 
     def _lacks(self, copies: Copies) -> int:
         return self._wanted - len(copies.servers - self._liars)
@@ -142,10 +153,10 @@ class Scrub:
         """Return the servers that are to get a copy: all that readers ask first, and as many others as it takes."""
         order = placing.preference(copies.name, self._n)
         unfit = copies.servers | self._holders.left_out.keys()
-        able = [server for server in order if server not in unfit and not self._done.servers[server].trouble]
+        able = [server for server in order if server not in unfit and not self.done.servers[server].trouble]
         return able[: max(self._lacks(copies), len(set(able) & set(order[: self._wanted])))]
 
-    async def _mend(self, blocks: Sequence[Copies]) -> None:
+    async def mend(self, blocks: Sequence[Copies]) -> None:
         """Make missing copies.  The loop ends because a server either takes its share or gets no other."""
         while True:
             shares: defaultdict[int, list[Copies]] = defaultdict(list)
@@ -159,7 +170,7 @@ class Scrub:
             self._note_liars()
 
     async def _give(self, shares: Mapping[int, Sequence[Copies]], server: int) -> None:
-        held, share = self._done.servers[server], shares.get(server, ())
+        held, share = self.done.servers[server], shares.get(server, ())
         blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}
         try:
             await self._holders.blocks.put_to(server, blocks)

@@ -79,7 +79,7 @@ class Survey:
         """
         await self.find_files(self._note, settle)
         await self._read_files("local", self._note)  # a push may have handed blocks from its anchor to one of these
-        await self._read_trees()
+        await self.read_trees()
 
     async def hurt(self, most: int) -> list[int]:
         """Return the files that lack a block when they are read again.
@@ -90,12 +90,13 @@ class Survey:
             again = replace(self, inventory=present, progress=lambda *_: None)
             present.note_listed(self.inventory.hurt(-1))
             await again._read_files("listed", again._note)
-            await again._read_trees()
+            await again.read_trees()
             for name, depth in self.inventory.each("SELECT name, depth FROM lost"):
                 present.take_bad_node(name, depth)
             return present.hurt(most)
 
-    async def _read_trees(self) -> None:
+    async def read_trees(self) -> None:
+        """Record all that is below the roots in the inventory."""
         done = 0
         for depth in tree.downwards(self.inventory.depth()):
             for names in self.inventory.names(READ_TOGETHER, depth):

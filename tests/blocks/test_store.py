@@ -36,7 +36,7 @@ def fill(store: BlockStore, blocks: dict[bytes, bytes]) -> list[bytes]:
 
 
 def spoil(directory: Path, at: int) -> None:
-    with (directory / "00000000.log").open("r+b") as file:
+    with (directory / "00000000.segment").open("r+b") as file:
         file.seek(at)
         file.write(b"rotten")
 
@@ -91,7 +91,7 @@ def test_a_put_during_the_walk_protects_and_a_later_one_pardons(tmp_path):
 def test_a_torn_tail_and_damage_cost_only_their_own_blocks(tmp_path, cut):
     store, blocks = opened(tmp_path), blocks_of(0, 4)
     names = fill(store, blocks)
-    os.truncate(tmp_path / "00000000.log", 3 * PAGE_BYTES + cut)
+    os.truncate(tmp_path / "00000000.segment", 3 * PAGE_BYTES + cut)
     spoil(tmp_path, PAGE_BYTES + cut)
     store = opened(tmp_path, store)
     assert list(map(store.has, names)) == [True, False, True, False]
@@ -205,7 +205,7 @@ def test_a_copy_that_a_killed_server_has_mended_is_synced_before_it_counts(tmp_p
     store.put(name, blocks[name], 1)
     monkeypatch.setattr(os, "fdatasync", lambda file: synced.append(os.fstat(file).st_ino))
     fill(opened(tmp_path, store), blocks)
-    assert (tmp_path / "00000000.log").stat().st_ino in synced
+    assert (tmp_path / "00000000.segment").stat().st_ino in synced
 
 
 def test_a_passing_error_is_not_taken_for_damage(tmp_path, monkeypatch):
@@ -294,7 +294,7 @@ def on_a_small_disk(directory: Path) -> None:
     assert free() > 30 << 20
     assert all(map(store.get, names[1::2]))
     store.delete(names, now())
-    assert [path.name for path in directory.glob("*.log")] == ["00000001.log"]
+    assert [path.name for path in directory.glob("*.segment")] == ["00000001.segment"]
     assert store.get(names[-1])
     fill(store, blocks_of(0, 1))
 

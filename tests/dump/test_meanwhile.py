@@ -14,7 +14,7 @@ from tests.nfs.conftest import ROOT_USER, House
 from tests.nfs.tree import check_tree
 
 ACTS_MAX = 150
-"""They rest after that: whoever moves directories around all the time keeps a dump from ever being done."""
+"""They rest after that."""
 
 
 class Others(list):

@@ -43,7 +43,7 @@ def machines() -> Iterator[Machines]:
 def test_servers_have_neither_key_nor_text(machines: Machines) -> None:
     machines["keeper"].do(User.write, b"file", TEXT)
     key, where = machines["keeper"].cluster.contents_key(), machines["servers"].cluster.directory
-    assert list(where.glob("servers/*/blocks/*.log"))
+    assert list(where.glob("servers/*/blocks/*.segment"))
     for path in filter(Path.is_file, where.rglob("*")):
         with path.open("rb") as file:
             stored = file.read(4 << 20)  # a database goes on with a gigabyte of holes

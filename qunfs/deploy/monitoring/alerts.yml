@@ -96,7 +96,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Block server {{ $labels.server }} has less than a tenth of its disk left.
-          description: Remove files and run qunfs contents gc, or add space.
+          description: Remove files and run qunfs contents gc, or add space. qunfs status says how much snapshots hold.
+
+      - alert: QunfsBlocksLost
+        expr: qunfs_blocks_losses > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Block server {{ $labels.server }} has lost blocks.
+          description: Its log says what. Check its disk. Upkeep scrubs soon, or run qunfs contents scrub --quick.
 
       - alert: QunfsUpkeepFailed
         expr: qunfs_upkeep_failing == 1

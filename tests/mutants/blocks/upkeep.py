@@ -61,7 +61,7 @@ def gc_reads_the_clock_last() -> None:
 @mutant("clocks are right", WHERE, f"{FAULTS}::test_clocks_that_jump_do_not_end_the_grace", quick=False)
 def gc_believes_any_clock() -> None:
     """A jump ends the grace."""
-    returns(collecting._require_right_clock, None)
+    returns(collecting.require_right_clock, None)
 
 
 @mutant("named blocks are pardoned", WHERE, f"{GC}::test_a_root_that_comes_late_gets_a_whole_new_grace", quick=False)

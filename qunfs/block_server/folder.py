@@ -1,0 +1,58 @@
+"""A block server's folder says whose it is and in which format, and is brought up to the present one."""
+
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import sync_directory
+from qunfs.block_server.log import SEGMENTS, SUFFIX
+from qunfs.cluster import keys
+from qunfs.protocol.model.errors import StorageError
+
+FORMAT: Final = "qunfs blocks 2"
+_FIRST_FORMAT: Final = "qunfs blocks 1"
+_FIRST_SUFFIX: Final = ".log"
+FILE_NAME: Final = "format"
+
+
+class Folder:
+    """A new folder begins in the first format, which promises no other file.  Methods raise OSError."""
+
+    def __init__(self, directory: Path, identity: bytes) -> None:
+        """Raises StorageError for a folder that is not this cluster's."""
+        self._directory, self._path = directory, directory / FILE_NAME
+        if not self._path.exists():
+            if any(directory.glob(f"*{_FIRST_SUFFIX}")) or any(directory.glob(f"*{SUFFIX}")):
+                remedy = "restore it, or empty the folder and run: qunfs contents scrub"
+                raise StorageError(f"{self._path} is missing: {remedy}")
+            keys.replace(self._path, f"{_FIRST_FORMAT}\n{identity.hex()}\n{os.urandom(32).hex()}\n")
+            sync_directory(directory)
+            sync_directory(directory.parent)
+        pattern = f"({FORMAT}|{_FIRST_FORMAT})\n{identity.hex()}\n([0-9a-f]{{64}})\n"
+        found = re.fullmatch(pattern, self._path.read_text("ascii", "replace"))
+        if found is None:
+            remedy = "give this server an empty folder"
+            raise StorageError(f"{self._path} is of another cluster or release, or damaged: {remedy}")
+        self._is_current = found[1] == FORMAT
+        self.secret: Final = bytes.fromhex(found[2])
+        """The log's headers are checked with this."""
+
+    def lacks(self, name: str) -> bool:
+        """Return whether a database is missing or empty that the folder has had."""
+        path = self._directory / name
+        return self._is_current and not (path.exists() and path.stat().st_size)
+
+    def upgrade(self) -> None:
+        """Change the format once the databases exist.  Older programs refuse the folder before a segment is renamed."""
+        if not self._is_current:
+            sync_directory(self._directory)
+            with self._path.open("r+b", buffering=0) as file:  # One byte changes, and that needs no room.
+                file.write(FORMAT.encode())
+                os.fsync(file.fileno())
+            self._is_current = True
+        if old := list(self._directory.glob(SEGMENTS + _FIRST_SUFFIX)):
+            for path in old:
+                if not path.with_suffix(SUFFIX).exists():
+                    path.rename(path.with_suffix(SUFFIX))
+            sync_directory(self._directory)

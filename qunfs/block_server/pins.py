@@ -1,0 +1,115 @@
+"""Pins and the catalog are what a block server has promised for snapshots (docs/internals/snapshots.md).
+
+Unlike the index, they cannot be made anew from the log, so they have a database of their own.
+"""
+
+import contextlib
+import sqlite3
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from qunfs.block_server.index import is_damage
+from qunfs.blocks.messages import ROWS_MAX, Entered
+from qunfs.protocol.model.errors import StorageError
+
+FILE_NAME: Final = "pins.db"
+_DROPPED_TOGETHER: Final = 4096
+"""A transaction of this size fits into the room that the ballast leaves on a full disk."""
+_SCHEMA: Final = """
+PRAGMA locking_mode = EXCLUSIVE;
+PRAGMA journal_mode = TRUNCATE;
+PRAGMA synchronous = FULL;
+PRAGMA temp_store = MEMORY;
+BEGIN;
+CREATE TABLE IF NOT EXISTS pins (name BLOB PRIMARY KEY, since, until) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS catalog (head BLOB, client, is_copy, at, until, PRIMARY KEY (head, client)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS dropped AS SELECT 0 AS version;
+COMMIT;
+"""
+_EXTEND: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
+    DO UPDATE SET until = ?3, since = iif(until < ?2, ?2, since) WHERE until < ?3"""
+_ENTER: Final = """INSERT INTO catalog VALUES (?, ?, ?, ?, ?) ON CONFLICT (head, client)
+    DO UPDATE SET until = max(until, excluded.until)"""
+
+
+def has_room(own: int, total: int) -> bool:
+    """Return whether a client may have another row.  It may hold no more than remain free, so others get in too."""
+    return own < ROWS_MAX - total
+
+
+class Pins:
+    """No method that a client can reach makes a time earlier.
+
+    Methods raise sqlite3.OperationalError when the disk refuses, and StorageError when the file is damaged.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / FILE_NAME
+        self._db = sqlite3.connect(self._path)
+        with self._transaction():
+            self._db.executescript(_SCHEMA)
+            self.dropped: int = self._db.execute("SELECT version FROM dropped").fetchone()[0]
+            """This is the version of cluster.toml that ordered the last drop, or 0."""
+
+    def until(self, name: bytes) -> int:
+        """Return when a block's pin ends, or 0 if it has none."""
+        with self._transaction():
+            row = self._db.execute("SELECT until FROM pins WHERE name = ?", (name,)).fetchone()
+        return row[0] if row else 0
+
+    def extend(self, names: Iterable[bytes], now_ns: int, until_ns: int) -> None:
+        """Pin blocks at least until a time."""
+        with self._transaction():
+            self._db.executemany(_EXTEND, [(name, now_ns, until_ns) for name in sorted(names)])
+
+    def forget(self, deleted: Iterable[bytes]) -> None:
+        """Remove the ended pins of blocks that were deleted."""
+        with self._transaction():
+            self._db.executemany("DELETE FROM pins WHERE name = ?", [(name,) for name in deleted])
+
+    def enter(self, row: Entered) -> bool:
+        """Write a row, and return whether there was room.  A row that is there already keeps its time."""
+        counting = "SELECT count(*), total(client = ?1), total(client = ?1 AND head = ?2) FROM catalog"
+        with self._transaction():
+            self._db.execute("DELETE FROM catalog WHERE until < ?", (row.at_ns,))
+            total, own, is_there = self._db.execute(counting, (row.client, row.head)).fetchone()
+            if not is_there and not has_room(own, total):
+                return False
+            self._db.execute(_ENTER, row)
+        return True
+
+    def catalog(self, now_ns: int) -> list[Entered]:
+        """Return the rows that have not run out."""
+        with self._transaction():
+            return [Entered(*row) for row in self._db.execute("SELECT * FROM catalog WHERE until >= ?", (now_ns,))]
+
+    def drop(self, since_ns: int, version: int, now_ns: int) -> None:
+        """Remove the rows from a time on, and end the pins that were first made since then."""
+        with self._transaction():
+            self._db.execute("DELETE FROM catalog WHERE at >= ?", (since_ns,))
+        young = "SELECT name FROM pins WHERE name > ? AND since >= ? AND until > ? ORDER BY name LIMIT ?"
+        page = [(b"",)]
+        while page:
+            with self._transaction():
+                page = self._db.execute(young, (page[-1][0], since_ns, now_ns, _DROPPED_TOGETHER)).fetchall()
+                self._db.executemany("UPDATE pins SET until = ? WHERE name = ?", [(now_ns, *name) for name in page])
+        with self._transaction():
+            self._db.execute("UPDATE dropped SET version = ?", (version,))
+        self.dropped = version
+
+    def close(self) -> None:
+        """Let go of the file."""
+        self._db.close()
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
+        """Move a damaged file aside.  The next start misses it, and so knows of the loss."""
+        try:
+            with self._db:
+                yield
+        except sqlite3.DatabaseError as error:
+            if not is_damage(error):
+                raise
+            self._path.replace(self._path.with_suffix(".damaged"))
+            raise StorageError(f"{self._path} is damaged and will be made anew: check that disk") from error

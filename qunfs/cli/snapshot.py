@@ -1,0 +1,300 @@
+"""``qunfs snapshot``: take snapshots that no client can destroy, and get files back from them."""
+
+import shlex
+import sys
+import time
+from collections.abc import Callable
+from typing import Annotated, Final, TypeVar
+
+import typer
+
+from qunfs.base.typed_times import duration_s, moment_s
+from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+EXIT_INCOMPLETE: Final = 4
+KEEP_S: Final = 7 * 86400.0
+STILL_S: Final = 30.0
+
+T = TypeVar("T")
+
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
+
+Name = Annotated[str, typer.Argument(metavar="SNAPSHOT", help='An id, a label or "latest".')]
+Before = Annotated[
+    str | None,
+    typer.Option(metavar="TIME", help="Only snapshots from before then: '2026-12-24 18:00', 18:00, '2h ago'."),
+]
+
+
+@app.callback()
+def top() -> None:
+    """Take snapshots, and get files back from them.
+
+    The block servers keep each snapshot until its date, whatever any client does.  Snapshots need replicated contents,
+    and a client that may act for root.  To look into one, mount it with -o snapshot=ID.
+
+    \b
+    Example:
+      qunfs snapshot take c
+      qunfs snapshot restore c latest /home/ann/thesis.tex
+
+    Exit codes: 0 done, 4 done in part, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+
+
+@app.command()
+def take(
+    directory: ClusterDirectory,
+    keep: Annotated[
+        str | None, typer.Option(metavar="TIME", help="How long it is kept: 12h, 2w.  By default 7d.")
+    ] = None,
+    label: Annotated[str, typer.Option(metavar="TEXT", help="A name for it, such as before-upgrade.")] = "",
+    still: Annotated[
+        bool, typer.Option("--still", help="Wait up to 30 s for a moment in which nothing changes.")
+    ] = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Take a snapshot of the whole file system.
+
+    Mounts may go on working.  Each file is then as it was at some moment of the scan.  All are of one moment only if
+    --still finds one, and the snapshot is marked so.  Nobody can remove it before its date, but see "drop".
+
+    \b
+    Example:
+      qunfs snapshot take c
+      qunfs snapshot take c --keep 2w --label before-upgrade --still
+
+    Exit codes: 0 taken, 4 taken but it lacks something or is not still, 1 not taken (one line says why), 2 wrong usage,
+    130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+    from qunfs.snapshots.catalog import check_label
+
+    _parsed(check_label, label, "--label")
+    keep_s, loaded = _parsed(duration_s, keep, "--keep"), cluster.load(directory)
+    name, keep_s = snapshot_client(loaded, client, changes=True), keep_s or min(KEEP_S, loaded.times.keep_max_s)
+    taken = work.take(loaded, name, wait, keep_s, label, STILL_S if still else None)
+    reports.tell_taken(loaded, taken, still, as_json)
+    if any(taken.snapshot.head.flaws()) or (still and not taken.snapshot.head.moment):
+        raise typer.Exit(EXIT_INCOMPLETE)
+
+
+@app.command("list")
+def list_(
+    directory: ClusterDirectory,
+    before: Before = None,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """List the snapshots, oldest first.
+
+    The time is that at which the block servers got a snapshot.  No client can make it earlier.  This needs no replica.
+
+    \b
+    Example:
+      qunfs snapshot list c
+      qunfs snapshot list c --before 'yesterday 18:00' --json
+
+    Exit codes: 0 listed, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+
+    before_s, loaded = _parsed(moment_s, before, "--before"), cluster.load(directory)
+    found = work.snapshots(loaded, snapshot_client(loaded, client), wait)
+    reports.tell_listed(loaded, [s for s in found if before_s is None or s.listing.at_ns < before_s * 1e9], as_json)
+
+
+@app.command()
+def diff(
+    directory: ClusterDirectory,
+    name: Name = "latest",
+    path: Annotated[str | None, typer.Argument(metavar="PATH", help="Only this file or directory.")] = None,
+    against: Annotated[
+        str | None, typer.Option(metavar="SNAPSHOT", help="Compare with this snapshot, not with the live files.")
+    ] = None,
+    before: Before = None,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Show what has changed since a snapshot.
+
+    Each line begins with + for added, - for removed or M for changed.  Contents are compared by their hashes, so a file
+    that was rewritten shows even if its time was set back.  Paths begin at the root of the file system.
+
+    \b
+    Example:
+      qunfs snapshot diff c latest /home/ann
+      qunfs snapshot diff c before-upgrade --against latest
+
+    Exit codes: 0 compared, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.cli import snapshot_work as work
+    from qunfs.snapshots.trees import parse_path
+
+    if path is None:
+        name, path = ("latest", name) if name.startswith("/") else (name, "/")
+    wanted = work.Wanted(name, _parsed(moment_s, before, "--before"), _parsed(parse_path, path, "PATH") or ())
+    loaded = cluster.load(directory)
+    work.diff(loaded, snapshot_client(loaded, client), wait, wanted, against, as_json)
+
+
+@app.command()
+def restore(
+    directory: ClusterDirectory,
+    name: Name,
+    path: Annotated[
+        str | None, typer.Argument(metavar="PATH", help="A file or directory, from the root of the file system.")
+    ] = None,
+    to: Annotated[str | None, typer.Option(metavar="PATH", help="Restore it under this path instead.")] = None,
+    overwrite: Annotated[bool, typer.Option("--overwrite", help="Replace files that exist and differ.")] = False,
+    before: Before = None,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Get a file or a directory back from a snapshot.
+
+    It comes with its owners, modes, times, links and extended attributes, and no bytes are copied.  Files that exist
+    are left alone unless you give --overwrite, and newer names always stay.  If it is cut short, run it again.  With
+    --before, SNAPSHOT may be left out.
+
+    \b
+    Example:
+      qunfs snapshot restore c latest /home/ann/thesis.tex
+      qunfs snapshot restore c --before '2026-12-24 18:00' /home/ann --to /home/ann.old
+
+    Exit codes: 0 restored, 4 some names were left as they are, 1 failed (one line says why), 2 wrong usage,
+    130 interrupted.
+    """
+    from qunfs import cluster
+    from qunfs.admin.snapshots import snapshot_client
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+    from qunfs.snapshots.trees import parse_path
+
+    if path is None and before is None:
+        raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")
+    name, path = ("latest", name) if path is None else (name, path)
+    wanted = work.Wanted(name, _parsed(moment_s, before, "--before"), _parsed(parse_path, path, "PATH") or ())
+    target, loaded = _parsed(parse_path, to, "--to"), cluster.load(directory)
+    snapshot, done = work.restore(
+        loaded, snapshot_client(loaded, client, changes=True), wait, wanted, target, overwrite
+    )
+    reports.tell_restored(snapshot, done, as_json)
+    if done.left:
+        raise typer.Exit(EXIT_INCOMPLETE)
+
+
+@app.command()
+def schedule(
+    directory: ClusterDirectory,
+    rules: Annotated[
+        list[str] | None, typer.Argument(metavar="EVERY:KEEP", help='Rules such as 1h:2d, or "off".')
+    ] = None,
+    keep_max: Annotated[
+        str | None, typer.Option(metavar="TIME", help="The longest that block servers keep any snapshot.")
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Show or set the schedule by which upkeep takes snapshots.
+
+    The rules replace the present ones, in cluster.toml.  If a rule needs it, keep_max is raised.  Snapshots that exist
+    keep their dates.
+
+    \b
+    Example:
+      qunfs snapshot schedule c 1h:2d 1d:30d
+      qunfs snapshot schedule c off
+
+    Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.admin import upkeep_beside
+    from qunfs.admin.members import require_newest
+    from qunfs.admin.snapshots import require_replicated
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cluster import changing
+    from qunfs.cluster.snapshots import parse_schedule
+
+    words = " ".join(rules or ()).replace(",", " ")
+    given = _parsed(lambda text: () if text.lower() == "off" else parse_schedule(text.split()), words or None, "RULES")
+    keep_max_s, loaded = _parsed(duration_s, keep_max, "--keep-max"), cluster.load(directory)
+    require_replicated(loaded)
+    if given is not None or keep_max_s:
+        require_newest(directory)
+        loaded = changing.set_schedule(directory, given, keep_max_s)
+        tell_others(loaded, running := take_over(loaded))
+        if given and running and (hindrance := upkeep_beside.start(loaded)):
+            say(hindrance)
+        elif given and not running:
+            say("the machine that runs upkeep needs the new cluster.toml too")
+    reports.tell_schedule(loaded, as_json)
+
+
+@app.command()
+def drop(
+    directory: ClusterDirectory,
+    since: Annotated[str, typer.Option(metavar="TIME", help="All snapshots from this time on go.")],
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only tell which would go.")] = False,
+    client: ClientName = None,
+    as_json: AsJson = False,
+    wait: Wait = 30.0,
+) -> None:
+    """Give up all snapshots from a time on, to free their room.
+
+    This is for the servers' operators.  It writes the order into cluster.toml, and each block server obeys when its own
+    copy of that file has it.  Give a time before the unwanted files were written.  Single snapshots cannot be dropped.
+
+    \b
+    Example:
+      qunfs snapshot drop c --since '2026-12-24 18:00' --dry-run
+      qunfs snapshot drop c --since '3h ago'
+
+    Exit codes: 0 ordered, 1 not ordered, or a replica did not reload the file (one line says why), 2 wrong usage.
+    """
+    from qunfs import cluster
+    from qunfs.admin.members import require_newest
+    from qunfs.admin.snapshots import require_replicated
+    from qunfs.cli import snapshot_reports as reports
+    from qunfs.cli import snapshot_work as work
+    from qunfs.cli.members import take_over, tell_others
+    from qunfs.cluster import changing
+
+    since_s, loaded = max(0, int(_parsed(moment_s, since, "--since") or 0)), cluster.load(directory)
+    if since_s > time.time():
+        raise typer.BadParameter("that time is yet to come; give an earlier one", param_hint="--since")
+    require_replicated(loaded)
+    going = work.listed_since(loaded, client, wait, since_s)
+    reports.tell_dropping(going, since_s, dry_run, as_json)
+    if dry_run:
+        return
+    if sys.stdin.isatty() and not yes:
+        typer.confirm("Drop them for good?", abort=True, err=True)
+    require_newest(directory)
+    loaded, where = changing.drop_snapshots(directory, since_s), shlex.quote(str(directory))
+    tell_others(loaded, take_over(loaded))
+    say(f"when all servers have the file, pin the older snapshots anew: qunfs contents scrub {where} --quick")
+    say(f"then gc frees the room after its grace; to free it at once see: qunfs contents gc {where} --help")
+
+
+def _parsed(parse: Callable[[str], T], text: str | None, hint: str) -> T | None:
+    try:
+        return None if text is None else parse(text)
+    except LocalError as error:
+        raise typer.BadParameter(str(error), param_hint=hint) from error

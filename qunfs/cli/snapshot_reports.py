@@ -1,0 +1,140 @@
+"""This module prints what the commands on snapshots have found."""
+
+import json
+import os
+import shlex
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import asdict
+from typing import Any, Final
+
+from qunfs.base.typed_times import moment_text
+from qunfs.base.words import counted, size
+from qunfs.cli.output import say
+from qunfs.cli.screen import columns, tell
+from qunfs.cluster import Cluster
+from qunfs.cluster.times import time_text
+from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.restoring import DIFFERS, Restored
+from qunfs.snapshots.taking import Taken
+from qunfs.snapshots.trees import Change, path_text
+from qunfs.upkeep.holders import left_out_lines
+
+_SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
+_LATE_NS: Final = 600 * 10**9
+_REASONS_SHOWN: Final = 20
+_COUNTS: Final = ("directories", "files", "size", "left_out", "set_aside", "local_files", "unprotected_files")
+
+
+def as_object(loaded: Cluster, snapshot: Snapshot) -> dict[str, Any]:
+    """Return a snapshot as ``--json`` has it.  Times are seconds since the epoch."""
+    head, listing = snapshot.head, snapshot.listing
+    times = {"time": listing.at_ns / 1e9, "until": snapshot.until_ns / 1e9, "began": head.began_ns / 1e9}
+    about = {"label": head.label, "clients": takers_of(loaded, listing.takers), "moment": head.moment}
+    return {"id": snapshot.id, **times, **about, **{name: getattr(head, name) for name in _COUNTS}}
+
+
+def takers_of(loaded: Cluster, takers: Sequence[int]) -> list[str]:
+    """Return the names of clients.  One that was removed has only its number."""
+    names = {client.index: client.name for client in loaded.clients}
+    return [names.get(index, f"#{index}") for index in takers]
+
+
+def tell_taken(loaded: Cluster, taken: Taken, still: bool, as_json: bool) -> None:
+    """Print a new snapshot."""
+    snapshot, head = taken.snapshot, taken.snapshot.head
+    for line in (*left_out_lines(taken.left_out), *head.flaws(), *(f"  {path}" for path in taken.unprotected)):
+        say(line)
+    if still and not head.moment:
+        say("it is not of one moment: files were changed all the time")
+    if as_json:
+        more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
+        print(json.dumps(as_object(loaded, snapshot) | more, indent=2))
+        return
+    what = f"{counted(head.files, 'file')} with {size(head.size)}{', all of one moment' * head.moment}"
+    print(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
+
+
+def tell_listed(loaded: Cluster, snapshots: Sequence[Snapshot], as_json: bool) -> None:
+    """Print the table of snapshots."""
+    if as_json:
+        print(json.dumps({"snapshots": [as_object(loaded, one) for one in snapshots]}, indent=2))
+        return
+    if not snapshots:
+        print(f"no snapshots; take one with: qunfs snapshot take {shlex.quote(str(loaded.directory))}")
+        return
+    rows = [("id", "time", "kept until", "by", "files", "label")]
+    for one in snapshots:
+        times = moment_text(one.listing.at_ns), moment_text(one.until_ns)[:-3]
+        marks = [*["(one moment)"] * one.head.moment, *["(incomplete)"] * (any(one.head.flaws()))]
+        label = " ".join(filter(None, [one.head.label, *marks]))
+        rows.append(
+            (one.id, *times, ",".join(takers_of(loaded, one.listing.takers)) or "?", f"{one.head.files:,}", label)
+        )
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:  # Nothing is cut to fit, since ids, times and labels are to be copied.
+        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    for one in snapshots:
+        if (claimed_ns := one.head.until_ns - one.head.keep_s * 10**9) < one.listing.at_ns - _LATE_NS:
+            tell(f"{one.id} says that it is from {moment_text(max(0, claimed_ns))}; the servers cannot vouch for that")
+
+
+def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Change], as_json: bool) -> None:
+    """Print changes as they come, so that their number costs no memory."""
+    counts: Counter[str] = Counter()
+    if as_json:
+        print(json.dumps({"snapshot": first.id, "against": second and second.id})[:-1] + ', "changes": [', end="")
+    for change in changes:
+        if as_json:
+            path = os.fsdecode(b"/" + b"/".join(change.path))
+            fields = {"change": change.kind, "path": path, "directory": change.is_directory, "what": change.what}
+            print("," * bool(counts), json.dumps(fields), sep="\n  ", end="")
+        else:
+            path = path_text(change.path) + "/" * (change.is_directory and bool(change.path))
+            print(f"{_SIGNS[change.kind]} {path}" + f"  ({', '.join(change.what)})" * bool(change.what))
+        counts[change.kind] += 1
+    if as_json:
+        print("\n]}")
+    else:
+        say(f"since snapshot {first}: {', '.join(f'{counts[kind]:,} {kind}' for kind in _SIGNS)}")
+
+
+def tell_restored(snapshot: Snapshot, done: Restored, as_json: bool) -> None:
+    """Print the outcome of a restore."""
+    if count := snapshot.head.unprotected_files:
+        say(f"warning: {counted(count, 'file')} of this snapshot had lost blocks already, and may not be readable")
+    if as_json:
+        print(json.dumps({"snapshot": snapshot.id, **asdict(done)}, indent=2))
+        return
+    for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
+        print(f"{path} is left as it is: {why}")
+    outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"
+    print(f"from snapshot {snapshot}: {outcome}")
+    if DIFFERS in done.reasons.values():
+        print("to replace what differs, add --overwrite; to have both, add --to with a new path")
+
+
+def tell_schedule(loaded: Cluster, as_json: bool) -> None:
+    """Print the schedule."""
+    rules, keep_max_s = loaded.snapshots.schedule, loaded.times.keep_max_s
+    if as_json:
+        print(json.dumps({"schedule": [rule._asdict() for rule in rules], "keep_max_s": keep_max_s}, indent=2))
+        return
+    for rule in rules:
+        print(f"every {time_text(rule.every_s)} a snapshot is taken, and kept for {time_text(rule.keep_s)}")
+    if not rules:
+        print(f"no schedule; set one with: qunfs snapshot schedule {shlex.quote(str(loaded.directory))} 1h:2d 1d:30d")
+    print(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
+
+
+def tell_dropping(going: Sequence[Snapshot] | None, since_s: int, dry_run: bool, as_json: bool) -> None:
+    """Print the snapshots that a drop ends."""
+    if as_json:
+        ids = None if going is None else [one.id for one in going]
+        print(json.dumps({"since": since_s, "snapshots": ids, "dry_run": dry_run}, indent=2))
+        return
+    count = "all snapshots" if going is None else counted(len(going), "snapshot")
+    print(f"to be dropped: {count} since {moment_text(since_s * 10**9)}")
+    if going:
+        rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
+        print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")

@@ -1,0 +1,156 @@
+"""This module runs the work of the commands on snapshots, with progress."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import BinaryIO, NamedTuple, TypeVar
+
+import trio
+
+from qunfs.admin.contents import surveying
+from qunfs.admin.snapshots import open_catalog, snapshot_client
+from qunfs.admin.superuser import run_as
+from qunfs.base.exception_groups import main_error
+from qunfs.base.words import in_words
+from qunfs.cli import snapshot_reports as reports
+from qunfs.cli.output import say
+from qunfs.cli.progress import finished, working
+from qunfs.cluster import Cluster
+from qunfs.driver.client import QuClient
+from qunfs.dump.taking import write_copy
+from qunfs.dump.writing import Written
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.passes import View
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.snapshots.catalog import Catalog, Snapshot, choose
+from qunfs.snapshots.restoring import Pinned, Restore, Restored
+from qunfs.snapshots.taking import Taken, Taker
+from qunfs.snapshots.trees import Path, Tree, changes, follow, path_text
+
+T = TypeVar("T")
+Show = Callable[[str], None]
+
+_FROM_THE_ROOT = "paths begin at the root of the file system, not at a mount point, and follow no symbolic links"
+
+
+class Wanted(NamedTuple):
+    """The user has asked for a path in a snapshot."""
+
+    name: str
+    before_s: float | None
+    path: Path
+
+
+def take(loaded: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None) -> Taken:
+    """Take a snapshot.  Like all functions here, it says why and ends the command if it fails."""
+    with working(1) as show:
+
+        async def work(core: QuClient, _: MetadataService) -> Taken:
+            async with surveying(core, client, show) as survey:
+                return await Taker(survey).take(keep_s, label, still_s)
+
+        return finished(run_as(loaded, client, wait, show, work, View.START))
+
+
+def snapshots(loaded: Cluster, client: str, wait: float) -> list[Snapshot]:
+    """Return all snapshots."""
+    with working(1):
+        return trio.run(_with_catalog, loaded, client, wait, Catalog.snapshots)
+
+
+def listed_since(loaded: Cluster, client: str | None, wait: float, since_s: float) -> list[Snapshot] | None:
+    """Return the snapshots from a time on, or None if they are unknown.  A server's machine has no client's keys."""
+    try:
+        found = trio.run(_with_catalog, loaded, snapshot_client(loaded, client), wait, Catalog.snapshots)
+    except* LocalError as errors:
+        say(f"the snapshots cannot be listed here: {in_words(main_error(errors))}")
+    else:
+        return [one for one in found if one.listing.at_ns >= since_s * 1e9]
+    return None
+
+
+def diff(loaded: Cluster, client: str, wait: float, wanted: Wanted, against: str | None, as_json: bool) -> None:
+    """Print what has changed.  Two snapshots are compared without replicas."""
+
+    async def compare(live: QueryUpdate | None, catalog: Catalog) -> bool:
+        found = await catalog.snapshots()
+        first = choose(found, wanted.name, wanted.before_s)
+        second = None if against is None else choose(found, against)
+        other = live if second is None else catalog.open(second)
+        assert other is not None
+        with Tree(catalog.open(first), loaded.n, show) as old, Tree(other, loaded.n, show) as new:
+            tops = await _read(old, wanted.path), await _read(new, wanted.path)
+            if tops == (None, None):
+                raise LocalError(f"{path_text(wanted.path)} is on neither side; {_FROM_THE_ROOT}")
+            show("")
+            reports.tell_changes(first, second, changes(old, new, wanted.path, tops), as_json)
+        return True
+
+    async def with_replicas(core: QuClient, _: MetadataService) -> bool:
+        return await _with_catalog(loaded, client, wait, partial(compare, core))
+
+    with working(1) as show:
+        if against is None:
+            finished(run_as(loaded, client, wait, show, with_replicas, View.START))
+        else:
+            trio.run(_with_catalog, loaded, client, wait, partial(compare, None))
+
+
+def restore(
+    loaded: Cluster, client: str, wait: float, wanted: Wanted, to: Path | None, overwrite: bool
+) -> tuple[Snapshot, Restored]:
+    """Restore a path."""
+
+    async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, Restored]:
+        async with open_catalog(loaded, client, wait) as catalog:
+            found = await catalog.snapshots()
+            snapshot = choose(found, wanted.name, wanted.before_s)
+            frozen, pinned = catalog.open(snapshot), Pinned(catalog, snapshot, loaded.times.full_grace_s)
+            along = await follow(frozen, wanted.path)
+            if len(along) <= len(wanted.path):
+                hint = await _where_else(catalog, found[: found.index(snapshot)], wanted.path)
+                raise LocalError(f"snapshot {snapshot} has no {path_text(wanted.path)}; {hint}")
+            with Tree(frozen, loaded.n, show) as old, Tree(core, loaded.n, show) as live:
+                restoring = Restore(old, live, service, pinned, snapshot.listing.name, overwrite, show)
+                return snapshot, await restoring.run(wanted.path, along, to)
+
+    with working(1) as show:
+        return finished(run_as(loaded, client, wait, show, work, View.START))
+
+
+def dump(loaded: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> Written:
+    """Write a snapshot as a dump.  Raises what stops it."""
+
+    async def work(catalog: Catalog) -> Written:
+        snapshot = choose(await catalog.snapshots(), name)
+        with Tree(catalog.open(snapshot), loaded.n, show) as tree:
+            await tree.read(ROOT)
+            return await write_copy(tree, file, show, snapshot.head.moment, loaded.key_fingerprint)
+
+    return trio.run(_with_catalog, loaded, client, wait, work)
+
+
+async def _with_catalog(loaded: Cluster, client: str, wait: float, work: Callable[[Catalog], Awaitable[T]]) -> T:
+    async with open_catalog(loaded, client, wait) as catalog:
+        return await work(catalog)
+
+
+async def _read(tree: Tree, path: Path) -> int | None:
+    """Read what a path leads to, and return that object."""
+    along = await follow(tree.core, path)
+    if len(along) <= len(path):
+        return None
+    await tree.read(along[-1])
+    return along[-1]
+
+
+async def _where_else(catalog: Catalog, older: list[Snapshot], path: Path) -> str:
+    """Name the newest older snapshot that has a path.  The latest one may be from after the removal."""
+    for snapshot in reversed(older):
+        try:
+            if len(await follow(catalog.open(snapshot), path)) > len(path):
+                return f"the newest one that has it is {snapshot}"
+        except (OSError, LocalError):
+            continue
+    return f"neither has an older one ({_FROM_THE_ROOT})"

@@ -1,0 +1,59 @@
+"""The table ``[snapshots]`` of cluster.toml has the schedule, and the operators' last order to drop snapshots."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from qunfs.base.typed_times import duration_s
+from qunfs.cluster.times import time_text
+from qunfs.protocol.model.errors import LocalError
+
+KEPT_MAX: Final = 400
+"""A schedule keeps at most so many snapshots at a time, so that a scrub can enter all of them at a new server."""
+
+
+class Rule(NamedTuple):
+    """A rule takes one snapshot in each period, and keeps it for a time."""
+
+    every_s: float
+    keep_s: float
+
+    def __str__(self) -> str:
+        return f"{time_text(self.every_s)}:{time_text(self.keep_s)}"
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshots:
+    """This is the table."""
+
+    schedule: tuple[Rule, ...] = ()
+    drop_since: int = 0
+    """The snapshots from this time on were dropped.  It is in seconds since the epoch."""
+    drop_version: int = 0
+    """This version of the file ordered the drop.  A server drops once for each such version."""
+
+    def changed(self) -> dict[str, list[str] | int]:
+        """Return the keys that are set, as they are written in the file."""
+        drop = {"drop_since": self.drop_since, "drop_version": self.drop_version} if self.drop_version else {}
+        return {**({"schedule": list(map(str, self.schedule))} if self.schedule else {}), **drop}
+
+
+NO_SNAPSHOTS: Final = Snapshots()
+
+
+def parse_schedule(words: Sequence[str]) -> tuple[Rule, ...]:
+    """Return the rules in words such as ``1h:2d``, the most frequent first.  Raises LocalError."""
+    rules = set()
+    for word in words:
+        every, colon, keep = word.partition(":")
+        if not colon:
+            raise LocalError(f"{word!r} is no rule; write EVERY:KEEP, such as 1h:2d")
+        rule = Rule(duration_s(every), duration_s(keep))
+        if rule.keep_s < rule.every_s:
+            raise LocalError(f"{word} would leave times without a snapshot; write EVERY:KEEP, such as 1h:2d")
+        rules.add(rule)
+    if (kept := sum(rule.keep_s / rule.every_s for rule in rules)) > KEPT_MAX:
+        raise LocalError(
+            f"that would keep {kept:.0f} snapshots, and {KEPT_MAX} is the limit; thin them out: 1h:2d 1d:30d"
+        )
+    return tuple(sorted(rules))

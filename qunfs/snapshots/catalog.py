@@ -1,0 +1,200 @@
+"""This module decides which snapshots exist and how old they are, from the catalogs of block servers that may lie."""
+
+import json
+import re
+import time
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from qunfs.base.typed_times import moment_text
+from qunfs.base.words import counted
+from qunfs.dump.copy import ASIDE
+from qunfs.blocks.messages import Entered
+from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.protocol.model.errors import LocalError
+from qunfs.snapshots.table import DEPTH_MAX, Frozen
+from qunfs.upkeep import notices
+from qunfs.upkeep.holders import READ_TOGETHER, Holders
+
+FORMAT: Final = "qunfs snapshot 1"
+LATEST: Final = "latest"
+ID_DIGITS: Final = 12
+_ID: Final = re.compile(f"[0-9a-fA-F]{{{ID_DIGITS},64}}")
+_PREFIX_MIN: Final = 4
+_LABEL_MAX: Final = 100
+_NAMED_MAX: Final = 5
+
+
+class Head(NamedTuple):
+    """The head is a block that names the top of the table.  All that it says is its taker's word."""
+
+    format: str
+    label: str
+    began_ns: int
+    keep_s: int
+    until_ns: int
+    moment: bool
+    """This says whether all of it was so at one moment."""
+    depth: int
+    top: str
+    directories: int
+    files: int
+    size: int
+    """The files have so many bytes together."""
+    left_out: int
+    set_aside: int
+    local_files: int
+    unprotected_files: int
+    """So many files lack a block that t+1 servers have pinned."""
+
+    def pack(self) -> bytes:
+        return json.dumps(self._asdict()).encode()
+
+    def flaws(self) -> Iterator[str]:
+        """Yield what the snapshot lacks."""
+        if self.left_out:
+            yield f"{counted(self.left_out, 'name')} left out: replaced all the time, or damaged (see: qunfs fsck)"
+        if self.set_aside:
+            yield f"{counted(self.set_aside, 'object')} in /{ASIDE.decode()}: moved all the time, or without a name"
+        if self.local_files:
+            yield f"{counted(self.local_files, 'file')} with local contents, which it lacks; see: qunfs contents push"
+        if self.unprotected_files:
+            yield f"{counted(self.unprotected_files, 'file')} with blocks that are lost; see: qunfs contents scrub"
+
+
+class Listing(NamedTuple):
+    """More servers list this head than can lie.  A correct one had it at ``at_ns``, so all below it was fixed then."""
+
+    at_ns: int
+    name: bytes
+    until_ns: int
+    takers: tuple[int, ...]
+    """Each of these clients has entered it as its own.  None is known once most servers are replaced."""
+
+
+class Snapshot(NamedTuple):
+    """A snapshot is a listing whose head can be read."""
+
+    listing: Listing
+    head: Head
+
+    @property
+    def id(self) -> str:
+        return self.listing.name.hex()[:ID_DIGITS]
+
+    @property
+    def until_ns(self) -> int:
+        """Return its date.  Any admin client can make a row last longer, but then the blocks are not pinned."""
+        return min(self.head.until_ns, self.listing.until_ns)
+
+    def __str__(self) -> str:
+        return f"{self.id} of {moment_text(self.listing.at_ns)}"
+
+
+def believed(b: int, catalogs: Mapping[int, Sequence[Entered]]) -> list[Listing]:
+    """Return what more than b servers list, oldest first."""
+    told: defaultdict[bytes, defaultdict[int, list[Entered]]] = defaultdict(lambda: defaultdict(list))
+    for server, rows in catalogs.items():
+        for row in rows:
+            told[row.head][server].append(row)
+    listings = []
+    for name, by_server in told.items():
+        if len(by_server) > b:
+            at_ns = sorted(min(row.at_ns for row in rows) for rows in by_server.values())[b]
+            until_ns = sorted(max(row.until_ns for row in rows) for rows in by_server.values())[-1 - b]
+            votes = Counter(c for rows in by_server.values() for c in {row.client for row in rows if not row.is_copy})
+            takers = tuple(sorted(client for client, count in votes.items() if count > b))
+            listings.append(Listing(at_ns, name, until_ns, takers))
+    return sorted(listings)
+
+
+def parse_head_untrusted(plain: bytes) -> Head | None:
+    """Return None for a block that is no head."""
+    try:
+        fields = notices.shaped(json.loads(plain), Head.__annotations__)
+    except (ValueError, RecursionError):
+        return None
+    is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
+    return Head(**fields) if is_head and re.fullmatch("[0-9a-f]{64}", fields["top"]) else None
+
+
+def check_label(label: str) -> None:
+    """Raises LocalError for a label by which a snapshot could not be named."""
+    if label.lower() == LATEST or _ID.fullmatch(label):
+        raise LocalError(f"{label!r} would be taken for another snapshot's name; choose another label")
+    if len(label) > _LABEL_MAX or not label.isprintable() or label != label.strip() or label.startswith("/"):
+        raise LocalError(f"a label has up to {_LABEL_MAX} printable characters, and begins with neither / nor a blank")
+
+
+class Catalog:
+    """This reads the snapshots of a cluster, without any replica.  Methods raise LocalError if too few answer."""
+
+    def __init__(self, holders: Holders, seal: Seal) -> None:
+        self._holders, self._seal = holders, seal
+        self.rows: dict[int, list[Entered]] = {}
+        """This is what each server listed when it was last asked."""
+
+    async def listings(self) -> list[Listing]:
+        """Return what is listed, oldest first."""
+        rows: dict[int, list[Entered]] = {}
+
+        async def ask(server: int) -> None:
+            rows[server] = await self._holders.blocks.catalog(server)
+
+        await self._holders.each(ask)
+        if not rows:
+            raise LocalError(
+                f"no block server answers ({self._holders.left_out[0]}); start them with: qunfs up DIR, "
+                "or without their replicas with: qunfs contents serve DIR"
+            )
+        self._holders.require_enough()
+        self.rows = rows
+        return believed(self._holders.quorums.b, rows)
+
+    async def snapshots(self, taker: int | None = None) -> list[Snapshot]:
+        """Return the snapshots of all clients or of one, oldest first.  A listed block that is no head is skipped."""
+        listings = [one for one in await self.listings() if taker is None or taker in one.takers]
+        found = []
+        for start in range(0, len(listings), READ_TOGETHER):
+            some = listings[start : start + READ_TOGETHER]
+            for listing, copies in zip(some, await self._holders.read([one.name for one in some]), strict=True):
+                if head := self._head_in(copies.sealed):
+                    found.append(Snapshot(listing, head))
+        return [one for one in found if one.until_ns > time.time_ns()]
+
+    def open(self, snapshot: Snapshot) -> Frozen:
+        """Return what answers queries as the replicas did then."""
+        return Frozen(self._holders.blocks, self._seal, snapshot.head.depth, bytes.fromhex(snapshot.head.top))
+
+    def _head_in(self, sealed: bytes | memoryview | None) -> Head | None:
+        try:
+            return None if sealed is None else parse_head_untrusted(self._seal.open(sealed))
+        except Damaged:
+            return None
+
+
+def choose(snapshots: Sequence[Snapshot], name: str, before_s: float | None = None) -> Snapshot:
+    """Return the snapshot with an id, a label or the name ``latest``, among those before a time.  Raises LocalError.
+
+    A name that fits several is refused, since an intruder can give a false snapshot the label of a good one.
+    """
+    when = "" if before_s is None else f" from before {moment_text(int(before_s * 1e9))}"
+    among = [one for one in snapshots if before_s is None or one.listing.at_ns < before_s * 1e9]
+    if not among:
+        remedy = f"the oldest is {snapshots[0]}" if snapshots else "take one with: qunfs snapshot take DIR"
+        raise LocalError(f"there is no snapshot{when}; {remedy}")
+    if name.lower() == LATEST:
+        return among[-1]
+
+    def fits(one: Snapshot) -> bool:
+        is_prefix = len(name) >= _PREFIX_MIN and one.listing.name.hex().startswith(name.lower())
+        return is_prefix or (bool(name) and one.head.label == name and not _ID.fullmatch(name))
+
+    fitting = list(filter(fits, among))
+    if not fitting:
+        raise LocalError(f"no snapshot{when} has the id or label {name!r}; see: qunfs snapshot list DIR")
+    if len(fitting) > 1:
+        some = ", ".join(map(str, fitting[:_NAMED_MAX]))
+        raise LocalError(f"{len(fitting)} snapshots are called {name!r} ({some}): give the id of one")
+    return fitting[0]

@@ -1,0 +1,63 @@
+"""A keeper has the block servers pin blocks and list snapshots.  Taking and scrubbing both use one."""
+
+from collections.abc import Container, Sequence
+from typing import Final
+
+from qunfs.blocks.messages import Condition
+from qunfs.cluster import FILE_NAME
+from qunfs.upkeep.holders import Copies, Holders
+
+
+class Keeper:
+    """Methods leave out the servers that refuse, and raise LocalError when too few are left."""
+
+    def __init__(self, holders: Holders) -> None:
+        self._holders, self._blocks = holders, holders.blocks
+        self.conditions: Final[dict[int, Condition]] = {}
+
+    async def begin(self) -> None:
+        """Ask how the servers are.  A server that drops snapshots after this enters none of ours."""
+
+        async def ask(server: int) -> None:
+            self.conditions[server] = await self._blocks.condition(server)
+
+        await self._holders.each(ask)
+
+    def leave_out_those_yet_to_drop(self) -> None:
+        """Leave out servers with an older cluster.toml.  They list what was dropped, and will end new pins too."""
+        for server, condition in self.conditions.items():
+            if condition.dropped < self._blocks.cluster.snapshots.drop_version:
+                self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
+        self._holders.require_enough()
+
+    async def pin(self, names: Sequence[bytes], until_ns: int) -> list[Copies]:
+        """Return which servers have promised to keep each of up to NAMES_MAX blocks."""
+        found = [Copies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, has in zip(found, await self._blocks.pin(server, names, until_ns), strict=True):
+                if has:
+                    copies.servers.add(server)
+
+        await self._holders.each(ask)
+        self._holders.require_enough()
+        return found
+
+    def is_safe(self, copies: Copies) -> bool:
+        """Return whether a server that is not faulty has promised to keep a block."""
+        return len(copies.servers) > self._holders.quorums.t
+
+    async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool = False) -> None:
+        """Give a head to some servers, and have them list it."""
+
+        async def ask(server: int) -> None:
+            if server not in at:
+                return
+            if await self._blocks.pin(server, [name], until_ns) != [True]:
+                await self._blocks.put_to(server, {name: sealed})
+                await self._blocks.pin(server, [name], until_ns)
+            if not await self._blocks.enter(server, name, until_ns, self.conditions[server].dropped, is_copy):
+                raise OSError("its catalog is full, it has dropped snapshots meanwhile, or the date is over")
+
+        await self._holders.each(ask, allowed_s=1.0)
+        self._holders.require_enough()

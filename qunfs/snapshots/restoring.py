@@ -1,0 +1,299 @@
+"""A restore makes new objects with the attributes and roots of a snapshot.  No bytes of files travel.
+
+Each file and each missing directory is made under the name of a draft, and gets its own name when it is complete.  So
+whatever has a final name is whole, and a restore that was killed finds its drafts when it is run again.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import trio
+from blake3 import blake3
+
+from qunfs.dump.lines import Item
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
+from qunfs.objects.ids import is_directory
+from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots.catalog import Catalog, Snapshot
+from qunfs.snapshots.rows import is_local
+from qunfs.snapshots.table import Forged
+from qunfs.snapshots.trees import Path, Tree, differences, follow, path_text
+
+DRAFT: Final = b".qunfs-restore-"
+DIFFERS: Final = "it exists and differs"
+_AT_ONCE: Final = 32
+_LISTED_MAX: Final = 1000
+_CONFIRMED_S: Final = 60.0
+_PRIVATE: Final = sattr3(mode=0o700)
+_OK: Final = nfsstat3.NFS3_OK
+
+
+@dataclass(slots=True)
+class Restored:
+    """This counts names by what a restore did with them."""
+
+    made: int = 0
+    replaced: int = 0
+    unchanged: int = 0
+    left: int = 0
+    reasons: dict[str, str] = field(default_factory=dict)
+    """This says for the first paths that were left why that was."""
+
+
+class _Place(NamedTuple):
+    """A place is a name in a live directory, with the object that had it when it was read."""
+
+    where: int
+    name: bytes
+    there: int | None
+
+
+class _Level(NamedTuple):
+    """A level is a directory that is being filled.  ``obj`` is the live one, which may be a draft."""
+
+    old: int
+    obj: int
+    place: _Place
+    entries: Iterator[tuple[bytes, int]]
+
+
+class Pinned:
+    """This knows a recent time at which a snapshot's blocks were pinned.  Replicas take old roots only soon after."""
+
+    def __init__(self, catalog: Catalog, snapshot: Snapshot, grace_s: float) -> None:
+        self._catalog, self._snapshot, self._for_ns = catalog, snapshot, min(_CONFIRMED_S, grace_s / 8) * 1e9
+        self._at_ns, self._lock = 0, trio.Lock()
+
+    async def lately(self) -> int:
+        """Raises LocalError once the snapshot has run out or was dropped."""
+        async with self._lock:
+            if (now := time.time_ns()) - self._at_ns > self._for_ns:
+                listed = [listing.name for listing in await self._catalog.listings()]
+                if self._snapshot.listing.name not in listed or now > self._snapshot.until_ns:
+                    raise LocalError(f"snapshot {self._snapshot.id} has run out or was dropped; restore another one")
+                self._at_ns = now
+            return self._at_ns
+
+
+class Restore:
+    """This is one restore.  Methods raise LocalError and OSError."""
+
+    def __init__(
+        self,
+        old: Tree,
+        live: Tree,
+        service: MetadataService,
+        pinned: Pinned,
+        head: bytes,
+        overwrite: bool,
+        on_progress: Callable[[str], None],
+    ) -> None:
+        self._old, self._live, self._service, self._pinned = old, live, service, pinned
+        self._head, self._overwrite, self._on_progress = head, overwrite, on_progress
+        self._path: list[bytes] = []
+        """This is the path of the directory that is being filled."""
+        self._links: dict[int, int] = {}
+        """This has the live object for each old one with several names."""
+        self._linking = trio.Lock()
+        self._is_in_place = False
+        self.done: Final = Restored()
+
+    async def run(self, path: Path, along: list[int], to: Path | None = None) -> Restored:
+        """Restore what a path leads to in the snapshot.  ``along`` has the objects on that path."""
+        target, self._is_in_place = path if to is None else to, to is None
+        await self._old.read(along[-1])
+        found = await follow(self._live.core, target)
+        if len(found) <= len(target):
+            if not is_directory(found[-1]) or (to is not None and len(found) < len(target)):
+                raise LocalError(f"{path_text(target[:-1])} is no directory; make it, or restore elsewhere with --to")
+            for depth in range(len(found), len(target)):
+                found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
+            place = _Place(found[-1], target[-1], None)
+        else:
+            await self._live.read(found[-1])
+            place = _Place(found[-2], target[-1], found[-1]) if target else _Place(found[0], b"", found[0])
+        self._path = list(target[:-1])
+        await (self._restore_tree if is_directory(along[-1]) else self._restore_file)(along[-1], place)
+        return self.done
+
+    # ---- directories
+
+    async def _make_parent(self, where: int, path: Path, old: int) -> int:
+        """Make a missing directory above what is restored, without its other entries."""
+        await self._old.reader.alone(old)
+        self._path = list(path[:-1])
+        level = await self._enter(old, _Place(where, path[-1], None))
+        assert level is not None
+        await self._leave(level)
+        return level.obj
+
+    async def _restore_tree(self, old: int, place: _Place) -> None:
+        """Go down without recursion, since a tree can be of any depth."""
+        levels = [level] if (level := await self._enter(old, place)) else []
+        while levels:
+            level, below = levels[-1], None
+            async with trio.open_nursery() as nursery:
+                for _ in range(_AT_ONCE):
+                    name, old = next(level.entries, (b"", 0))
+                    place = _Place(level.obj, name, self._live.child(level.obj, name))
+                    if not name or is_directory(old):
+                        break
+                    nursery.start_soon(self._restore_file, old, place)
+            if not name:
+                await self._leave(levels.pop())
+            elif is_directory(old) and (below := await self._enter(old, place)):
+                levels.append(below)
+            self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
+
+    async def _enter(self, old: int, place: _Place) -> _Level | None:
+        """Return the directory to fill, or None if a file is in its way."""
+        there = self._live.item(place.there)
+        if there is None:
+            place = place._replace(there=None)
+        elif not there.attributes.is_directory and not self._overwrite:
+            self._skip(place, DIFFERS)
+            return None
+        obj = place.there if place.there and is_directory(place.there) else await self._draft_directory(old, place)
+        self._path.append(place.name)
+        return _Level(old, obj, place, self._old.entries(old))
+
+    async def _draft_directory(self, old: int, place: _Place) -> int:
+        draft = self._draft(old)
+        made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
+        if made.status is not nfsstat3.NFS3ERR_EXIST:
+            return self._made(made, place)
+        found = await self._service.lookup(SUPERUSER, place.where, draft)
+        owners = (SUPERUSER.uid, self._item(old).attributes.uid)
+        if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
+            raise LocalError(f"{self._text(place._replace(name=draft))} is not of an earlier restore: remove it")
+        await self._live.read(found.object)
+        return found.object
+
+    async def _leave(self, level: _Level) -> None:
+        """Give a directory its attributes and its name.  One that was there keeps its own, unless it is overwritten."""
+        old, obj, place, _ = level
+        self._path.pop()
+        item, was = self._item(old), self._live.item(obj)
+        is_new = obj != place.there
+        if is_new or self._overwrite:
+            for name in dict(was.xattrs if was else ()).keys() - dict(item.xattrs).keys():
+                self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
+            await self._fill(obj, item, place)
+        if is_new:
+            if place.there:  # A rename puts no directory in place of a file.
+                self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
+            await self._name(old, place, RENAME_NOREPLACE)
+        elif not (was and differences(item, was)):
+            self.done.unchanged += 1
+        elif self._overwrite:
+            self.done.replaced += 1
+        else:
+            self._skip(place, DIFFERS)
+
+    # ---- files of all other types
+
+    async def _restore_file(self, old: int, place: _Place) -> None:
+        item = self._item(old)
+        if item.attributes.nlink > 1:
+            async with self._linking:
+                await self._restore_name(old, item, place)
+        else:
+            await self._restore_name(old, item, place)
+
+    async def _restore_name(self, old: int, item: Item, place: _Place) -> None:
+        there = self._live.item(place.there)
+        if place.there and there and not differences(item, there):
+            self._remember(old, item, place.there)
+            self.done.unchanged += 1
+        elif is_local(item.attributes):
+            self._skip(place, "its contents were local, so the snapshot lacks them")
+        elif there and there.attributes.is_directory:
+            self._skip(place, "a directory has its name; move that away")
+        elif there and not self._overwrite:
+            self._skip(place, DIFFERS)
+        else:
+            draft = self._draft(old)
+            if not await self._link(old, item, place, draft):
+                made = await self._create(item, place.where, draft)
+                if made.status is nfsstat3.NFS3ERR_EXIST:
+                    await self._service.remove(SUPERUSER, place.where, draft)
+                    made = await self._create(item, place.where, draft)
+                await self._fill(self._made(made, place), item, place)
+                self._remember(old, item, made.obj)
+            await self._name(old, place if there else place._replace(there=None), 0 if there else RENAME_NOREPLACE)
+
+    def _remember(self, old: int, item: Item, obj: int) -> None:
+        if item.attributes.nlink > 1:
+            self._links.setdefault(old, obj)
+
+    async def _link(self, old: int, item: Item, place: _Place, draft: bytes) -> bool:
+        """Link the file that has another of the names by now, or that has kept one.  Return whether there is one."""
+        if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
+            await self._live.reader.alone(old)
+            if (survivor := self._live.item(old)) and not differences(item, survivor):
+                self._links[old] = old
+        if old not in self._links:
+            return False
+        await self._service.remove(SUPERUSER, place.where, draft)
+        self._check((await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status, place)
+        return True
+
+    async def _create(self, item: Item, where: int, name: bytes) -> CREATE3res:
+        kind = ftype3(item.attributes.type)
+        if kind is ftype3.NF3REG:
+            return await self._service.create(SUPERUSER, where, name, createmode3.GUARDED, _PRIVATE)
+        if kind is ftype3.NF3LNK:
+            return await self._service.symlink(SUPERUSER, where, name, sattr3(), item.target)
+        return await self._service.mknod(SUPERUSER, where, name, kind, _PRIVATE, item.attributes.rdev)
+
+    # ---- what both have in common
+
+    async def _fill(self, obj: int, item: Item, place: _Place) -> None:
+        was = item.attributes
+        for name, value in item.xattrs:
+            self._check((await self._service.setxattr(SUPERUSER, obj, name, value)).status, place)
+        same = sattr3(was.mode, was.uid, was.gid, None, was.atime, was.mtime)
+        if was.type == ftype3.NF3REG and was.size:
+            same, stored = same._replace(size=was.size), await self._pinned.lately()
+            done = await self._service.commit(SUPERUSER, obj, same, None, item.target, stored, more_holes=was.holes)
+        else:
+            done = await self._service.setattr(SUPERUSER, obj, same)
+        self._check(done.status, place)
+
+    async def _name(self, old: int, place: _Place, flags: int) -> None:
+        """Give a draft its name."""
+        where, name, there = place
+        self._check((await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status, place)
+        self.done.replaced += there is not None
+        self.done.made += there is None
+
+    def _draft(self, old: int) -> bytes:
+        """Return a name that is the same in each run, and that users cannot tell beforehand."""
+        return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode()
+
+    def _item(self, old: int) -> Item:
+        if (item := self._old.item(old)) is None:
+            raise Forged
+        return item
+
+    def _skip(self, place: _Place, why: str) -> None:
+        self.done.left += 1
+        if len(self.done.reasons) < _LISTED_MAX:
+            self.done.reasons[self._text(place)] = why
+
+    def _made(self, made: CREATE3res, place: _Place) -> int:
+        self._check(made.status, place)
+        return made.obj
+
+    def _check(self, status: nfsstat3, place: _Place) -> None:
+        if status is nfsstat3.NFS3ERR_NOSPC:
+            raise LocalError(f"{self._text(place)}: the replicas have no room for it; free some, and run this again")
+        if status is not _OK:
+            raise LocalError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
+
+    def _text(self, place: _Place) -> str:
+        return path_text([name for name in (*self._path, place.name) if name])

@@ -1,0 +1,49 @@
+"""This module says when a snapshot is due, and when one was missed.  Periods count from midnight in UTC."""
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.cluster import Cluster
+from qunfs.snapshots.catalog import Snapshot
+from qunfs.upkeep import schedule as upkeep
+
+JOB: Final = "snapshot"
+_MISSED_PERIODS: Final = 3
+_FIRST_WITHIN_S: Final = 3600.0
+
+
+def period_s(cluster: Cluster) -> float:
+    """Return the shortest period of the schedule.  It is infinite without one."""
+    rules = cluster.snapshots.schedule if cluster.replicates_contents else ()
+    return min((rule.every_s for rule in rules), default=math.inf)
+
+
+def period_of(cluster: Cluster, job: str) -> float:
+    """Return the period of any job of upkeep."""
+    return period_s(cluster) if job == JOB else upkeep.period_s(cluster, job)
+
+
+def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
+    """Return for how long a snapshot is to be kept that is taken now, or 0 if none is due.
+
+    Only the taker's ``own`` snapshots count, or another client could put it off with false ones.
+    """
+
+    def is_served(every_s: float, keep_s: float) -> bool:
+        return any(one.head.keep_s >= keep_s and one.listing.at_ns / 1e9 // every_s >= now // every_s for one in own)
+
+    keep_max_s = cluster.times.keep_max_s
+    rules = [(rule.every_s, min(rule.keep_s, keep_max_s)) for rule in cluster.snapshots.schedule]
+    return max((keep_s for every_s, keep_s in rules if not is_served(every_s, keep_s)), default=0.0)
+
+
+def changed_at(cluster: Cluster) -> float:
+    """Return when cluster.toml was last written here.  The schedule has been in force at least since then."""
+    return 0.0 if cluster.stamp is None else cluster.stamp[-1] / 1e9
+
+
+def is_missed(cluster: Cluster, newest_s: float, now: float, up_s: float) -> bool:
+    """Return whether three periods have passed without a snapshot, although upkeep has had time to take one."""
+    within_s = _MISSED_PERIODS * period_s(cluster)
+    return now > newest_s + within_s and min(up_s, now - changed_at(cluster)) > min(within_s, _FIRST_WITHIN_S)

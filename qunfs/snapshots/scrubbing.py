@@ -1,0 +1,152 @@
+"""A whole scrub sees to the live files and the snapshots, and then tells the servers that their losses are made up.
+
+A new or emptied server gets blocks, pins and rows from it.
+"""
+
+import sqlite3
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import closing
+from typing import Final
+
+from qunfs.blocks import tree
+from qunfs.blocks.messages import NAMES_MAX
+from qunfs.blocks.names import HOLE
+from qunfs.objects.contents import is_root
+from qunfs.objects.state import ROOT_ROW
+from qunfs.protocol.model.errors import LocalError
+from qunfs.snapshots.catalog import Catalog, Snapshot
+from qunfs.snapshots.keeping import Keeper
+from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
+from qunfs.upkeep.holders import READ_TOGETHER
+from qunfs.upkeep.scrubbing import Scrub, Scrubbed
+from qunfs.upkeep.survey import Survey
+
+ROWS_MAX: Final = 512
+"""A scrub enters no more once its client has so many rows.  Else false snapshots would use up those for its own."""
+_TABLE: Final = 0x100
+"""This is added to the depth of a table's node, to tell it from the nodes of files."""
+
+Block = tuple[int, bytes]
+"""A block has a depth and a name."""
+
+
+async def scrub_all(survey: Survey, *, quick: bool = False, dry_run: bool = False) -> Scrubbed:
+    """Raises LocalError when too few servers answer."""
+    keeper, scrub = Keeper(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
+    await keeper.begin()
+    with closing(_Snapshots(survey, scrub, keeper, dry_run)) as snapshots:
+        try:
+            done = await scrub.run()
+        except* LocalError:  # Whatever a client has done to the live tree, the snapshots need their copies.
+            await snapshots.scrub(are_live_files_done=False)
+            raise
+        await snapshots.scrub(are_live_files_done=True)
+
+    async def tell(server: int) -> None:
+        if keeper.conditions[server].losses and server not in done.troubles():
+            await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
+
+    if not (dry_run or done.short):
+        await survey.holders.each(tell, allowed_s=1.0)
+    return done
+
+
+class _Snapshots:
+    """This visits each block of all snapshots once."""
+
+    def __init__(self, survey: Survey, scrub: Scrub, keeper: Keeper, dry_run: bool) -> None:
+        self._survey, self._holders, self._scrub, self._keeper = survey, survey.holders, scrub, keeper
+        self._dry_run, self._are_live_files_done = dry_run, False
+        self._catalog = Catalog(survey.holders, survey.seal)
+        self._db = sqlite3.connect("")
+        self._db.execute("PRAGMA journal_mode = OFF")
+        self._db.execute("CREATE TABLE block (depth, name, UNIQUE (name, depth))")
+        self._visited = 0
+        """The blocks up to this row have been visited."""
+
+    def close(self) -> None:
+        self._db.close()
+
+    async def scrub(self, are_live_files_done: bool) -> None:
+        """Visit the snapshots with the latest dates first, so that a shared block gets the pin that lasts longest."""
+        self._are_live_files_done, done = are_live_files_done, self._scrub.done
+        self._keeper.leave_out_those_yet_to_drop()
+        snapshots = await self._catalog.snapshots()
+        for snapshot in sorted(snapshots, key=lambda one: one.until_ns, reverse=True):
+            if not await self._visit(snapshot) and not snapshot.head.unprotected_files:
+                done.damaged_snapshots.append(snapshot.id)
+            done.snapshots += 1
+            self._survey.progress("snapshots", done.snapshots, len(snapshots))
+        if not self._dry_run:
+            await self._enter(snapshots)
+
+    async def _visit(self, snapshot: Snapshot) -> bool:
+        """Return whether all blocks are there that no earlier visit has met."""
+        self._add([(0, snapshot.listing.name), (_TABLE + snapshot.head.depth, bytes.fromhex(snapshot.head.top))])
+        query, is_whole = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?", True
+        while page := self._db.execute(query, (self._visited, NAMES_MAX)).fetchall():
+            self._visited = page[-1][0]
+            lost = await self._keep(list({name for _, _, name in page}), self._date_of(snapshot))
+            nodes = [(depth, name) for _, depth, name in page if depth and name not in lost]
+            for start in range(0, len(nodes), READ_TOGETHER):
+                is_whole &= await self._open(nodes[start : start + READ_TOGETHER])
+            is_whole &= not lost
+            self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
+        return is_whole
+
+    async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
+        """Give blocks their copies and pins, and return those that are lost."""
+        is_live = self._survey.inventory.is_named
+        others = [name for name in names if not (self._are_live_files_done and is_live(name))]
+        if self._dry_run:
+            return await self._scrub.check(others)
+        await self._keeper.pin(names, until_ns)
+        lost = await self._scrub.check(others)
+        await self._keeper.pin(others, until_ns)
+        return lost
+
+    async def _open(self, nodes: Sequence[Block]) -> bool:
+        """Add what some nodes name, and return whether all could be read."""
+        are_sound = True
+        for (depth, _), copies in zip(nodes, await self._holders.read([name for _, name in nodes]), strict=True):
+            try:
+                self._add(_named_by(self._survey.seal.open(copies.sealed or b""), depth))
+            except OSError:
+                are_sound = False
+        return are_sound
+
+    def _add(self, blocks: Iterable[Block]) -> None:
+        self._db.executemany("INSERT OR IGNORE INTO block VALUES (?, ?)", [one for one in blocks if one[1] != HOLE])
+
+    async def _enter(self, snapshots: Sequence[Snapshot]) -> None:
+        """Enter the snapshots where they are missing: this client's own first, and then the oldest."""
+        client = self._survey.core.index
+        await self._catalog.listings()  # The visits may have taken hours.
+        room = {s: ROWS_MAX - sum(row.client == client for row in rows) for s, rows in self._catalog.rows.items()}
+        dates: dict[tuple[int, bytes], int] = {}
+        for server, rows in self._catalog.rows.items():  # Another client's row may end too early.
+            dates |= {(server, row.head): row.until_ns for row in sorted(rows, key=lambda row: row.until_ns)}
+        for snapshot in sorted(snapshots, key=lambda one: client not in one.listing.takers):
+            name, until_ns = snapshot.listing.name, self._date_of(snapshot)
+            lacking = {server for server in room if dates.get((server, name), 0) < until_ns and room[server] > 0}
+            if lacking - self._holders.left_out.keys() and until_ns > time.time_ns() + 10**9:
+                (copies,) = await self._holders.read([name])
+                if copies.sealed is not None:
+                    await self._keeper.enter(name, bytes(copies.sealed), until_ns, lacking, is_copy=True)
+                    room |= {server: room[server] - 1 for server in lacking}
+
+    def _date_of(self, snapshot: Snapshot) -> int:
+        """Return as much of a snapshot's time as servers grant, since ``keep_max`` may have been lowered."""
+        return min(snapshot.until_ns, time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9))
+
+
+def _named_by(plain: bytes, depth: int) -> list[Block]:
+    """Raises OSError for a block that is no such node."""
+    if depth < _TABLE:
+        return tree.named_by(plain, depth)
+    keys, values, _ = parse_node_untrusted(plain, depth - _TABLE)
+    if depth > _TABLE:
+        return [(depth - 1, name) for name in values]
+    roots = [value for key, value in zip(keys, values, strict=True) if key[ID_BYTES:] == ROOT_ROW]
+    return [tree.split(root) for root in roots if is_root(root, 1)]

@@ -1,0 +1,146 @@
+"""A tree is a part of a snapshot or of the live file system, read so that it can be compared with another."""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from heapq import merge
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from qunfs.dump.copy import Copy
+from qunfs.dump.lines import Item
+from qunfs.dump.reading import Reader
+from qunfs.nfs.calls import query_call
+from qunfs.nfs.types import ftype3, nfsstat3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT, is_directory, is_valid
+from qunfs.objects.state import unpack_attributes
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.scan.namespace_database import printable
+from qunfs.scan.walk import SUPERUSER, replies
+from qunfs.snapshots.rows import is_local
+
+Path = Sequence[bytes]
+"""A path is the names from the root on."""
+
+_PAGE: Final = 64
+_ENTRIES: Final = """
+SELECT e.name, e.obj FROM entry e JOIN object o ON o.id = e.obj AND o.state = 1 LEFT JOIN tree t ON t.id = e.obj
+WHERE e.dir = ? AND e.name > ? AND (NOT o.directory OR (t.dir = e.dir AND t.name = e.name)) ORDER BY e.name LIMIT ?
+"""
+_ITEM: Final = "SELECT attributes, target FROM copied JOIN object USING (id) WHERE id = ? AND state = 1"
+
+
+def parse_path(text: str) -> Path:
+    """Raises LocalError."""
+    names = [name for name in os.fsencode(text).split(b"/") if name not in (b"", b".")]
+    if not text or b".." in names or any(len(name) > NAME_MAX for name in names):
+        raise LocalError(f'{text!r}: give a path from the root of the file system, without "..", such as /home/ann')
+    return names
+
+
+def path_text(path: Path) -> str:
+    """Return a path as a terminal can show it."""
+    return "/" + "/".join(map(printable, path))
+
+
+async def follow(core: QueryUpdate, path: Path) -> list[int]:
+    """Return the root and the objects along a path, as far as it leads.  Symbolic links are not followed."""
+    found = [ROOT]
+    for name in path:
+        if not is_directory(found[-1]):
+            break
+        (reply,) = await replies(core, [query_call(SUPERUSER, "dir.find", found[-1], name)])
+        if reply is not None and reply.status is nfsstat3.NFS3ERR_NOENT:
+            break
+        if reply is None or not reply.ok or not is_valid(reply.result[0]):
+            raise LocalError(f"{path_text(path[: len(found) - 1])} cannot be read; try again, or see: qunfs fsck")
+        found.append(reply.result[0])
+    return found
+
+
+class Tree(Copy):
+    """A tree holds what has been read of one namespace."""
+
+    def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
+        super().__init__(n)
+        self.core: Final = core
+        self.reader: Final = Reader(core, self, n, on_progress)
+
+    async def read(self, top: int) -> None:
+        """Read an object with all that is below it."""
+        await self.reader.from_ids([top])
+        self.plant(top)
+
+    def item(self, obj: int | None) -> Item | None:
+        """Return an object that has been read, if it was there."""
+        for row, target in self.rows(_ITEM, obj):
+            xattrs = self.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
+            return Item(unpack_attributes(row), target or b"", tuple(xattrs))
+        return None
+
+    def child(self, where: int, name: bytes) -> int | None:
+        """Return the object that had a name in a directory."""
+        found = self.rows("SELECT obj FROM entry WHERE dir = ? AND name = ?", where, name)
+        return found[0][0] if found else None
+
+    def entries(self, where: int | None) -> Iterator[tuple[bytes, int]]:
+        """Yield a directory's names in order, with their objects.  A directory comes by one name, so circles end."""
+        after = b""
+        while page := self.rows(_ENTRIES, where, after, _PAGE):
+            yield from page
+            after = page[-1][0]
+
+
+def differences(old: Item, new: Item) -> list[str]:
+    """Return in what two objects differ.  Contents are compared by their roots, since ransomware can keep times."""
+    a, b = old.attributes, new.attributes
+    if a.type != b.type:
+        return ["type"]
+    is_same = {
+        "contents": (old.target, a.size, a.rdev, is_local(a)) == (new.target, b.size, b.rdev, is_local(b)),
+        "mode": a.mode == b.mode,
+        "owner": (a.uid, a.gid) == (b.uid, b.gid),
+        "mtime": a.mtime == b.mtime or a.type == ftype3.NF3DIR,
+        "xattrs": old.xattrs == new.xattrs,
+    }
+    return [what for what, is_so in is_same.items() if not is_so]
+
+
+class Change(NamedTuple):
+    """A change is ``added``, ``removed`` or ``changed``.  The last comes with what differs."""
+
+    kind: str
+    path: Path
+    is_directory: bool
+    what: list[str]
+
+
+def changes(old: Tree, new: Tree, path: Path, tops: tuple[int | None, int | None]) -> Iterator[Change]:
+    """Yield all changes at and below a path, in the order of the names.  ``tops`` are the objects that it leads to."""
+
+    def pairs(a: int | None, b: int | None) -> Iterator[tuple[bytes, dict[int, int]]]:
+        sides = [((name, 0, obj) for name, obj in old.entries(a)), ((name, 1, obj) for name, obj in new.entries(b))]
+        for name, rows in groupby(merge(*sides), key=lambda row: row[0]):
+            yield name, {side: obj for _, side, obj in rows}
+
+    names, levels = list(path), [pairs(*tops)]
+    yield from _change(old.item(tops[0]), new.item(tops[1]), names)
+    while levels:
+        name, objects = next(levels[-1], (b"", {}))
+        del names[len(path) + len(levels) - 1 :]
+        if not name:
+            levels.pop()
+            continue
+        names.append(name)
+        yield from _change(old.item(objects.get(0)), new.item(objects.get(1)), names)
+        if any(map(is_directory, objects.values())):
+            levels.append(pairs(objects.get(0), objects.get(1)))
+
+
+def _change(old: Item | None, new: Item | None, path: Path) -> Iterator[Change]:
+    if old and new:
+        if what := differences(old, new):
+            yield Change("changed", tuple(path), new.attributes.is_directory, what)
+    elif item := old or new:
+        yield Change("removed" if old else "added", tuple(path), item.attributes.is_directory, [])
