@@ -18,7 +18,7 @@ _NFS_PORT: Final = 2049
 _NO_KEEPER: Final = "gc and scrub are missing: they need the keys of a client that may act for root; see: qunfs upkeep"
 _ABOUT: Final = {
     "nfs": "# The NFS server.  It admits nobody but its own pod until you put your clients' addresses into --export.",
-    "upkeep": "# Runs gc and scrub.",
+    "upkeep": "# Runs gc, scrub and snapshots.",
 }
 
 

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 
 from qunfs.base.typed_times import moment_text
 from qunfs.base.words import counted
-from qunfs.dump.copy import ASIDE
 from qunfs.blocks.messages import Entered
 from qunfs.blocks.sealing import Damaged, Seal
+from qunfs.dump.copy import ASIDE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots.table import DEPTH_MAX, Frozen
 from qunfs.upkeep import notices

@@ -10,8 +10,9 @@ import argparse
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -22,7 +23,7 @@ from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster
 from qunfs.cluster import Cluster
 from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
-from qunfs.objects.codes import ftype3
+from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
 
@@ -30,17 +31,22 @@ _N: Final = 6
 _TIME: Final = 1_700_000_000_000_000_000
 
 
-def tree(files: int, entries: int) -> Iterator[Line]:
-    """The lines of a tree, less the first and the last."""
+Contents = Callable[[int], tuple[bytes, int]]
+"""This gives the root and the size of the file with a number."""
+
+
+def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator[Line]:
+    """The lines of a tree, less the first and the last.  Without ``contents`` the files are local."""
     chance, count = Random(files), -(-files // entries)  # noqa: S311 - the same tree each time
     directories = sorted({new_id(number % _N, _N, True, chance.getrandbits) for number in range(count)})
     for place, obj in enumerate(directories):
         of_these = min(entries, files - place * entries)
         yield _directory(obj, of_these)
         for number in range(of_these):
-            attributes = _attributes(ftype3.NF3REG, number, bytes(range(16)))
+            root, size = contents(place * entries + number) if contents else (b"", number)
+            item = Item(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
             file = new_id(obj % _N, _N, False, chance.getrandbits)
-            yield Name(obj, b"a file with number %07d" % number, number + 3, file, ftype3.NF3REG, Item(attributes))
+            yield Name(obj, b"a file with number %07d" % number, number + 3, file, ftype3.NF3REG, item)
     yield _directory(ROOT, count)
     for place, obj in enumerate(directories):
         yield Name(ROOT, b"directory %07d" % place, place + 3, obj, ftype3.NF3DIR, None)
@@ -55,11 +61,11 @@ def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
     return Attributes(kind, 0o755, links, 1000, 1000, size, (0, 0), _TIME, _TIME, _TIME, store, 0)
 
 
-def write(path: Path, files: int, entries: int) -> int:
+def write(path: Path, files: int, entries: int, contents: Contents | None = None) -> int:
     """Write such a dump; how many names it has."""
     digest, directories, names = sha256(), 0, 0
     with path.open("wb") as file:
-        for line in (Header(bytes(16), "made up"), *tree(files, entries)):
+        for line in chain([Header(bytes(16), "made up")], tree(files, entries, contents)):
             packed = pack_line(line)
             digest.update(packed)
             file.write(packed)

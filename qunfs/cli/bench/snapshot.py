@@ -1,0 +1,46 @@
+"""``qunfs bench snapshot``: what a snapshot costs."""
+
+from typing import Annotated, Final
+
+import typer
+
+from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, RepeatOption
+from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.options import Durability, DurabilityOption
+
+FILES_MAX: Final = 100_000_000
+
+
+def snapshot(
+    files: Annotated[int, typer.Option(min=1, max=FILES_MAX, metavar="N", help="Files of one block each.")] = 100_000,
+    postmark: Annotated[bool, typer.Option(help="Also run PostMark on a mount while snapshots are taken.")] = True,
+    repeat: RepeatOption = 3,
+    faults: OneLevelOption = 1,
+    durability: DurabilityOption = Durability.SYNC,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+) -> None:
+    """Measure what a snapshot costs its taker, the disks and other work.
+
+    It loads a tree, and runs "qunfs snapshot take" as a user would: once at first, and then with nothing changed.
+
+    \b
+    Example:
+      qunfs bench snapshot --files 10000 --json snapshot.json
+
+    Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.bench.harness.document import document
+    from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.snapshots.rounds import Rounds
+    from qunfs.host.fuse_checks import require_fuse
+
+    if postmark:
+        require_fuse()
+    with interruptible(), sink(json_to) as out, View() as view:
+        with temporary_replicas(faults, durability.value, place, view.step, contents="replicated") as system:
+            one = Rounds(system, view.step).measure(files, repeat, postmark)
+        out.finish(document("snapshot", [one]), COLUMNS, view, rows=one["snapshot"])
+
+
+COLUMNS: Final = (("snapshots", field("what")), ("figure", field("figure")))
