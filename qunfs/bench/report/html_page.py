@@ -150,7 +150,10 @@ def _section(document: Figures) -> str:
         blocks.append(_table(rows, {"contention": _CONTENTION, "work": _STEP}.get(workload, _PART)))
     blocks += [_table(one["drift"], _DRIFT) for one in results if one.get("drift")]
     blocks += [
-        _table(one["room"], (("what", at("what")), ("figure", at("figure")))) for one in results if "room" in one
+        _table(one[rows], (("what", at("what")), ("figure", at("figure"))))
+        for one in results
+        for rows in ("room", "snapshot")
+        if rows in one
     ]
     if any(one.get("disturbed") for one in results):
         blocks.append("<p class='small'>* others used more than 5 % of the processors at each attempt.</p>")

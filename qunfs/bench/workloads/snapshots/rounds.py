@@ -11,12 +11,14 @@ from typing import Final
 import trio
 
 from qunfs.bench.harness.document import Figures, record, significant
-from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import Tell
-from qunfs.bench.system import System, mount, run_command
+from qunfs.bench.harness.processor import foreign, moment
+from qunfs.bench.harness.replicas import configuration, running_pids
+from qunfs.bench.harness.runs import FOREIGN_MAX, Tell
+from qunfs.bench.system import System, mount
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.mounted import check
 from qunfs.bench.workloads.scale import dumping
+from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import NAMES_MAX
@@ -79,12 +81,17 @@ class Rounds:
 
     def _take(self, what: str) -> dict[str, float]:
         self._step(what)
-        before, began, taker = self._stored(), time.monotonic(), self._start()
+        cluster = self._system.cluster
+        servers = [*running_pids(cluster), *filter(None, (block_pid(cluster, one) for one in range(cluster.n)))]
+        before, began, taker = self._stored(), moment(servers), self._start()
         _, status, usage = os.wait4(taker.pid, 0)
-        seconds, taker.returncode = time.monotonic() - began, os.waitstatus_to_exitcode(status)
+        ended, taker.returncode = moment(servers), os.waitstatus_to_exitcode(status)
+        others = foreign(began, ended, usage.ru_utime + usage.ru_stime).share
         self._check(taker)
         return {
-            "seconds": seconds,
+            "seconds": ended.at - began.at,
+            "foreign_cpu": others,
+            "disturbed": others > FOREIGN_MAX,
             "processor_s": usage.ru_utime + usage.ru_stime,
             "memory_mib": usage.ru_maxrss / 1024,
             "stored_bytes": (self._stored() - before) / placing.copies(self._system.cluster.quorums),
