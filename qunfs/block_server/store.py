@@ -24,6 +24,7 @@ from qunfs.block_server.losses import Losses
 from qunfs.block_server.pins import Pins
 from qunfs.blocks.messages import Condition, Draw, Entered, Left, Listed, Status, Usage
 from qunfs.blocks.names import name_of
+from qunfs.protocol.model.errors import StorageError
 
 log = logging.getLogger("qunfs.blocks")
 
@@ -76,7 +77,11 @@ class BlockStore:
         self.losses: Final = Losses(self._index, clock)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
-        self._pins = self._with_room(lambda: Pins(directory))
+        try:
+            self._pins = self._with_room(lambda: Pins(directory))
+        except StorageError:
+            self._index.close()
+            raise
         self._with_room(folder.upgrade)
         self._recent: dict[bytes, Entry] = {}
         self._owes_pardon = False

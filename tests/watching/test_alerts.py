@@ -22,6 +22,7 @@ OF_REPLICAS = {
     "qunfs_replica_clock_seconds": "2+60",
     "qunfs_replica_config_version": "2",
     "qunfs_blocks_up": "1",
+    "qunfs_blocks_losses": "0",
     "qunfs_blocks_free_bytes": "11",
     "qunfs_blocks_capacity_bytes": "100",
 }
@@ -44,6 +45,7 @@ FAULTS = [
     ("OlderConfiguration", "version.*host0", "1"),
     ("BlockServerDown", "blocks_up.*host0", "0"),
     ("BlocksNearlyFull", "free.*host0", "9"),
+    ("BlocksLost", "losses.*host0", "1"),
     ("UpkeepFailed", "upkeep_failing", "1"),
     ("UpkeepLate", "upkeep_late", "1"),
     ("UpkeepMissing", "^qunfs_upkeep", "_"),
