@@ -1,5 +1,7 @@
 """The rules of docs/internals/protocol.md, "Rechecks"."""
 
+import pytest
+
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
@@ -39,9 +41,10 @@ def test_an_answer_is_kept_until_its_object_changes(stage: Stage) -> None:
     assert not parse_answer(recheck(reader, kept).value).ok
 
 
-def test_one_replica_that_is_behind_does_not_keep_an_old_answer(stage: Stage) -> None:
+@pytest.mark.parametrize("behind", range(6))
+def test_one_replica_that_is_behind_does_not_keep_an_old_answer(stage: Stage, behind: int) -> None:
     reader, kept = with_a_kept_answer(stage)
-    carry, behind = stage.carry, FILE % 6
+    carry = stage.carry
     stage.carry = lambda server, *more: None if server == behind else carry(server, *more)
     assert stage.other.do(chmod(FILE, 0o604)).ok
     stage.carry = carry
